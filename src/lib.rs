@@ -22,6 +22,8 @@ mod releases;
 #[cfg(feature = "testing")]
 pub mod releases;
 
+mod policy;
+
 #[cfg(not(feature = "testing"))]
 mod scopes;
 #[cfg(feature = "testing")]

@@ -29,7 +29,7 @@ pub use crate::base::digest::Digest as Hash32;
 pub use crate::orchestrator::Error;
 pub use ota::{
     ActivationCandidate, ActivationPolicy, ActivationScope, Decision,
-    InFlightIncompatibilityAction, OTAConfig, OtaManager, OtaPolicyEvaluator,
+    InFlightIncompatibilityAction, OTAConfig, OtaManager, OtaPolicyEvaluator, Reason,
     SessionCompatibilityPlan, Window,
 };
 

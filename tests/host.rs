@@ -29,6 +29,8 @@ mod managers;
 mod offered;
 #[path = "host/origins.rs"]
 mod origins;
+#[path = "host/provenance.rs"]
+mod provenance;
 #[path = "host/stage.rs"]
 mod stage;
 #[path = "host/supervised.rs"]

@@ -1,5 +1,7 @@
 //! Signed releases, and the repository from which they come.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -7,6 +9,9 @@ use super::texts::Url;
 use super::when::rfc3339;
 use crate::base::digest::Digest;
 use crate::base::ids::NodeName;
+use crate::plans::window::Window;
+use crate::policy::Decision;
+use crate::releases::provenance::Provenance;
 use crate::releases::quarantine;
 
 /// A program that a member took.
@@ -24,6 +29,10 @@ pub struct Releases {
     /// Of the trusted release repository; null where there is none.
     pub url: Option<String>,
     pub product: Option<String>,
+    /// In which the newest release is rolled by itself; null: never.
+    pub window: Option<Window>,
+    /// Releases for these are rolled by themselves, too.
+    pub cohorts: BTreeSet<String>,
     /// The newest first.
     pub releases: Vec<Release>,
     /// Whoever publishes renews the metadata before.
@@ -48,6 +57,58 @@ pub struct Release {
     /// Why it is not rolled: revoked, or for other hosts.
     pub not_for_us: Option<String>,
     pub runs_on: Vec<NodeName>,
+    pub provenance: Option<Provenance>,
+    /// Whose certificates count for the host that answers.
+    pub builders: BTreeSet<String>,
+    /// The oldest version in whose place it can be put.
+    pub upgrades_from: Option<String>,
+    /// It changes the form of the data, which are copied before.
+    pub back_up_data: bool,
+    /// It must never run beside an older version.
+    pub hard_fork: bool,
+    pub activation: Activation,
+}
+
+/// Whether the cluster would roll a release by itself now.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Activation {
+    pub decision: ActivationDecision,
+    /// All of them; none where it is allowed.
+    pub reasons: Vec<ActivationReason>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum ActivationDecision {
+    Allow,
+    /// Every reason may pass by itself.
+    Defer,
+    Deny,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ActivationReason {
+    /// Stable, snake_case.
+    pub code: String,
+    pub detail: String,
+}
+
+impl From<Decision> for Activation {
+    fn from(decision: Decision) -> Self {
+        let (decision, reasons) = match decision {
+            Decision::Allow => (ActivationDecision::Allow, Vec::new()),
+            Decision::Defer(reasons) => (ActivationDecision::Defer, reasons),
+            Decision::Deny(reasons) => (ActivationDecision::Deny, reasons),
+        };
+        let reasons = reasons.iter().map(|reason| ActivationReason {
+            code: reason.code().to_owned(),
+            detail: reason.to_string(),
+        });
+        Self {
+            decision,
+            reasons: reasons.collect(),
+        }
+    }
 }
 
 /// Releases that no plan brings to a node.

@@ -1,9 +1,12 @@
 //! Signed releases, for those who roll them.
 
+mod one;
+
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use clap::Subcommand;
+use serde::Serialize;
 use serde_json::Value;
 
 use super::exit::{Exit, Failure};
@@ -49,6 +52,17 @@ pub enum ReleaseVerb {
     },
     /// What can be rolled
     List,
+    /// All that is signed of one release, and whether the cluster would roll it by itself
+    Show { version: String },
+    /// Check a release's signatures and certificates, or compare it with your own build; prints its SHA-256
+    Verify {
+        version: String,
+        /// The program that you built from the release's source
+        #[arg(long, value_name = "FILE")]
+        rebuilt: Option<PathBuf>,
+    },
+    /// Send a program or an archive to the cluster now, to roll it later
+    Upload { version: String, file: PathBuf },
     /// Let the newest release be rolled by itself, and a revoked one taken back, while every node is well
     Schedule {
         /// Days and hours in UTC, as in `sat,sun 02:00-04:00`; `daily 00:00-00:00` is always; or `never`
@@ -83,6 +97,11 @@ const QUARANTINED: &[Column<Quarantined>] = columns![Quarantined:
 pub async fn run(session: &Session, Verbs::Release(verb): Verbs) -> Done {
     let client = &session.client;
     match verb {
+        ReleaseVerb::Show { version } => return one::show(session, &version).await,
+        ReleaseVerb::Verify { version, rebuilt } => {
+            return one::verify(session, &version, rebuilt.as_deref()).await;
+        }
+        ReleaseVerb::Upload { version, file } => upload(session, &version, file).await?,
         ReleaseVerb::Import { copy } => import(session, copy).await?,
         ReleaseVerb::Trust {
             root,
@@ -97,20 +116,7 @@ pub async fn run(session: &Session, Verbs::Release(verb): Verbs) -> Done {
             client.post::<api::Done>("/roots", &body).await?;
             note!("trusted; `aegis-updates release list` shows what it has");
         }
-        ReleaseVerb::List => {
-            let answer: Releases = client.get("/releases").await?;
-            let list = &answer.releases;
-            output::rows(session.globals.output, &answer, list, RELEASES);
-            if answer.url.is_none() {
-                note!("no release repository is trusted: `aegis-updates release trust` names one");
-            }
-            if let (Some(url), Some(_)) = (&answer.url, &answer.unreachable) {
-                note!("as this cluster knows it; {url} cannot be read now");
-            }
-            if let Some(ends) = answer.expires_at.as_ref().and_then(|ends| ends.get(..10)) {
-                note!("signed until {ends}");
-            }
-        }
+        ReleaseVerb::List => list(session).await?,
         ReleaseVerb::Schedule { window, cohort } => schedule(session, &window, cohort).await?,
         ReleaseVerb::Quarantine { version: None } => {
             let answer: Quarantine = client.get("/quarantine").await?;
@@ -135,6 +141,36 @@ pub async fn run(session: &Session, Verbs::Release(verb): Verbs) -> Done {
         }
     }
     Ok(Exit::Reached)
+}
+
+async fn list(session: &Session) -> Result<(), Failure> {
+    let answer: Releases = session.client.get("/releases").await?;
+    let list = &answer.releases;
+    output::rows(session.globals.output, &answer, list, RELEASES);
+    if answer.url.is_none() {
+        note!("no release repository is trusted: `aegis-updates release trust` names one");
+    }
+    if let (Some(url), Some(_)) = (&answer.url, &answer.unreachable) {
+        note!("as this cluster knows it; {url} cannot be read now");
+    }
+    if let Some(ends) = answer.expires_at.as_ref().and_then(|ends| ends.get(..10)) {
+        note!("signed until {ends}");
+    }
+    if answer.window.is_some() {
+        note!("{}", scheduled(answer.window.as_ref(), &answer.cohorts));
+    }
+    Ok(())
+}
+
+async fn upload(session: &Session, version: &str, file: PathBuf) -> Result<(), Failure> {
+    let sent = sent::sent(session, file, version).await?;
+    let archive = sent.archive.map(|archive| format!("#sha256={archive}"));
+    let (url, program) = (sent.url + &archive.unwrap_or_default(), sent.program);
+    note!("{version} lies in the cluster until other releases take its room; to roll it:");
+    data(&format!(
+        "aegis-updates roll {version} --url '{url}' --sha256 {program}"
+    ));
+    Ok(())
 }
 
 async fn schedule(session: &Session, window: &str, cohort: Vec<String>) -> Result<(), Failure> {
@@ -210,9 +246,9 @@ fn bytes(size: &u64) -> String {
     output::size(&Some(*size))
 }
 
-fn names(names: &Vec<crate::base::ids::NodeName>) -> String {
-    match names.is_empty() {
-        true => "-".to_owned(),
-        false => output::cell(names),
+fn names(names: &impl Serialize) -> String {
+    match output::cell(names) {
+        none if none.is_empty() => "-".to_owned(),
+        names => names,
     }
 }

@@ -9,6 +9,7 @@ use semver::Version;
 
 use crate::agent::trust::keys;
 use crate::agent::trust::make::Workshop;
+use crate::agent::trust::publish::publish;
 use crate::base::duration::Millis;
 use crate::plans::version;
 use crate::releases::certificate::Certificate;
@@ -31,7 +32,10 @@ pub enum Make {
         signing: Signing,
     },
     /// Sign a program, or an archive with it and all that belongs to it, as a release, and put it into the repository
+    #[command(visible_alias = "sign")]
     Add(Box<add::Add>),
+    /// Copy the repository to where a web server shows it, so that no cluster ever sees half of it
+    Publish { directory: PathBuf, to: PathBuf },
     /// Sign that this program came out when you built it from its source; prints the certificate
     Certify(Certify),
     /// Sign that it was built in a trusted execution environment (TEE), as you verified; prints the certificate
@@ -135,6 +139,7 @@ pub async fn make(verb: Make, reason: Option<&str>) -> Result<String, String> {
             Ok(format!("made; clusters trust it by {}", root.display()))
         }
         Make::Add(asked) => add::add(*asked).await,
+        Make::Publish { directory, to } => publish(&directory, &to),
         Make::Certify(asked) => certify(&asked).await,
         Make::Attest(asked) => attest(&asked).await,
         Make::Revoke {

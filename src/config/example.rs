@@ -73,6 +73,7 @@ arguments = ["--host", "127.0.0.1", "--port", "9090", "--data-dir", "/var/lib/ae
 # builders = ["/etc/aegis-updates/ci.pub"]          # who must have built the same file from a release's source
 # builders_needed = 1               # of how many of them; all where absent
 # tee_verifiers = ["/etc/aegis-updates/tee.pub"]    # one of them must have verified that it was built in an enclave
+# rebuilt = "/etc/aegis-updates/rebuilt"            # of signed releases, only those whose SHA-256 you listed there
 # releases_kept = 4                 # so many earlier programs stay on this host, for a way back
 # shares = true                     # false: this host sends releases to no other, as where its uplink costs
 

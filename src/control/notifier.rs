@@ -143,6 +143,7 @@ pub fn message(state: &State, record: &Record) -> Option<Message> {
             _ => return None,
         },
         Fact::QuorumLost { .. } => ("quorum_lost", "aegis-updates status"),
+        Fact::BuildersDisagree { .. } => ("builders_disagree", "aegis-updates status"),
         Fact::Alarm { .. } => ("alarm", "aegis-updates journal list"),
         _ => return None,
     };

@@ -43,6 +43,7 @@ pub fn explain(state: &State, view: &ClusterView) -> Vec<Wait> {
     waits.extend(authority::wait(state, view));
     waits.extend(other_records(state));
     waits.extend(revoked(state, view));
+    waits.extend(disputed(state));
     waits.extend(mixed(state, view));
     waits.extend(released(state, view));
     waits.extend(configured(state, view));
@@ -267,6 +268,16 @@ fn revoked(state: &State, view: &ClusterView) -> Vec<Wait> {
     let known = state.quarantine.values();
     let known = known.filter(|known| known.is_revoked() && state.live_plan().is_none());
     known.filter_map(wait).collect()
+}
+
+/// Either the release or a builder is not what it seems. It is told until somebody has dealt with it.
+fn disputed(state: &State) -> impl Iterator<Item = Wait> {
+    let all = state
+        .repositories
+        .values()
+        .flat_map(|known| &known.metadata.disputed);
+    let open = all.filter(|(sha256, _)| !state.quarantine.contains_key(*sha256));
+    open.map(|(_, dispute)| waiting::disputed(dispute))
 }
 
 /// What each node runs, else what would be started.

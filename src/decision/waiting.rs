@@ -8,13 +8,14 @@ use semver::Version;
 pub use super::wait::{Help, Wait, WaitKind};
 use crate::base::ids::{NodeName, PlanId};
 use crate::fleet::ca_replacement::Phase;
-use crate::machine::commands::roll_newest::Against;
 use crate::plans::gates::{BlockedGate, Gate};
 use crate::plans::plan::Plan;
 use crate::plans::progress::Step;
 use crate::plans::spec::Kind;
 use crate::plans::window::Window;
+use crate::policy::Reason;
 use crate::releases::quarantine::Quarantine;
+use crate::releases::repository::Dispute;
 
 pub fn not_leading() -> Wait {
     let detail = "this member does not lead, or has just begun to";
@@ -295,7 +296,7 @@ pub fn mixed(versions: &str, on_purpose: bool) -> Wait {
 }
 
 /// `against`: what keeps it from being rolled by itself in that window.
-pub fn released(version: &Version, window: Option<&Window>, against: &[Against]) -> Wait {
+pub fn released(version: &Version, window: Option<&Window>, against: &[Reason]) -> Wait {
     let detail = format!("{version} is out");
     let wait = Wait::new(WaitKind::Offer, "released", None, detail);
     let reasons: Vec<String> = against.iter().map(ToString::to_string).collect();
@@ -321,6 +322,16 @@ pub fn revoked(quarantine: &Quarantine, nodes: &[&NodeName], window: Option<&Win
         Some(window) => wait.then(format!("it is taken back by itself: {window} (UTC)")),
         None => wait,
     }
+}
+
+pub fn disputed(Dispute { version, builder }: &Dispute) -> Wait {
+    let detail = format!(
+        "{builder} built another file than {version} from its source, so {version} is not rolled"
+    );
+    Wait::new(WaitKind::NeedsPerson, "builders_disagree", None, detail).help(
+        "once you have told whoever signed it",
+        format!("aegis-updates release quarantine {version} --reason WHY"),
+    )
 }
 
 pub const REPLACING_CA: &str = "replacing_ca";

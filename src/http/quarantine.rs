@@ -11,6 +11,7 @@ use crate::base::digest::Digest;
 use crate::machine::commands::{LiftQuarantine, QuarantineRelease};
 use crate::machine::state::State;
 use crate::plans::version;
+use crate::releases::repository::Metadata;
 
 routes! {
     GET "/quarantine" Viewer "Releases that are not rolled" list, query(READ);
@@ -50,15 +51,12 @@ async fn named(call: &Call) -> Result<(Digest, String), Problem> {
     let found =
         known.find(|(sha256, version)| sha256.to_string() == text || version::same(version, text));
     found.ok_or_else(|| {
-        let what = format!(
-            "no node, plan or quarantine has a release `{}`",
-            clipped(text)
-        );
+        let what = format!("this cluster knows no release `{}`", clipped(text));
         Kind::UnknownRelease.problem(what)
     })
 }
 
-/// What is in quarantine, then the releases of plans, the newest first, then what runs.
+/// What is in quarantine, then the releases of plans, the newest first, then what runs, then what is signed.
 fn known(state: &State) -> impl Iterator<Item = (Digest, String)> {
     let kept = state.quarantine.values();
     let kept = kept.map(|row| (row.sha256, row.version.clone()));
@@ -69,5 +67,18 @@ fn known(state: &State) -> impl Iterator<Item = (Digest, String)> {
         let database = &node.database;
         Some((database.digest?, database.version.clone()?))
     });
-    kept.chain(planned).chain(running)
+    let signed = state.repositories.values().flat_map(|repository| {
+        let Metadata {
+            offers, disputed, ..
+        } = &repository.metadata;
+        let offers = offers
+            .iter()
+            .map(|release| (release.sha256, release.version.to_string()));
+        offers.chain(
+            disputed
+                .iter()
+                .map(|(sha256, dispute)| (*sha256, dispute.version.clone())),
+        )
+    });
+    kept.chain(planned).chain(running).chain(signed)
 }

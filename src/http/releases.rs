@@ -15,12 +15,15 @@ use crate::api::Done;
 use crate::api::releases::{Release, Releases};
 use crate::api::texts::Url;
 use crate::api::when::rfc3339;
+use crate::base::ids::NodeName;
 use crate::control::service::Source;
-use crate::machine::commands::{self, KeepMetadata, ScheduleRolls};
+use crate::decision::unattended;
+use crate::machine::commands::{self, KeepMetadata, ScheduleRolls, roll_newest};
 use crate::machine::refusal::Refusal;
 use crate::machine::state::State;
 use crate::plans::origins::archive_at;
 use crate::plans::window::Window;
+use crate::policy::{Decision, Reason};
 use crate::releases::repository::{Metadata, Repository};
 
 const PRODUCT: &str = "aegis-server";
@@ -70,19 +73,40 @@ async fn list(call: Call) -> Result<Releases, Problem> {
         return Ok(Releases::default());
     };
     let (read, unreachable) = newest(&call, repository.clone()).await?;
-    let releases = read.releases.iter();
+    let repository = Repository {
+        metadata: read.metadata.clone(),
+        ..repository
+    };
+    let (state, hosts) = (&reading.state, call.hosts().await);
+    let sample = |name: &NodeName| hosts.get(name)?.sample.as_ref();
+    let unwell: Vec<Reason> = unattended::unwell(state, sample).collect();
+    let releases = read.releases.iter().map(|listed| {
+        let mut reasons = roll_newest::reasons(state, &repository, &listed.release());
+        reasons.extend(unwell.iter().cloned());
+        shown(&read, listed, state, reasons)
+    });
     Ok(Releases {
+        releases: releases.collect(),
         url: Some(repository.url),
         product: Some(repository.product),
-        releases: releases
-            .map(|listed| shown(&read, listed, &reading.state))
-            .collect(),
+        window: repository.window,
+        cohorts: repository.cohorts,
         expires_at: rfc3339(read.expires_wall_ms),
         unreachable,
     })
 }
 
-fn shown(read: &Read, listed: &Listed, state: &State) -> Release {
+/// `reasons`: what the cluster has against rolling it by itself. Those of this host are added.
+fn shown(read: &Read, listed: &Listed, state: &State, mut reasons: Vec<Reason>) -> Release {
+    let refused = read
+        .may_begin(listed, running(state))
+        .and_then(|()| running(state).try_for_each(|running| listed.may_follow(running)))
+        .err();
+    if let Some(error) = &refused {
+        let (code, detail) = (error.code(), error.to_string());
+        reasons.retain(|reason| reason.code() != code && *reason != Reason::NotNewest);
+        reasons.insert(0, Reason::Refused { code, detail });
+    }
     let runs = state.nodes.values();
     let runs = runs.filter(|node| node.database.digest == Some(listed.sha256));
     Release {
@@ -94,18 +118,23 @@ fn shown(read: &Read, listed: &Listed, state: &State) -> Release {
         notes: listed.manifest.notes.clone(),
         cohort: listed.manifest.cohort.clone(),
         not_before: listed.manifest.not_before.clone(),
-        not_for_us: read
-            .may_begin(listed, running(state))
-            .and_then(|()| running(state).try_for_each(|running| listed.may_follow(running)))
-            .err()
-            .map(|error| error.to_string())
-            .or_else(|| {
-                state
-                    .quarantine
-                    .get(&listed.sha256)
-                    .map(ToString::to_string)
-            }),
+        not_for_us: refused.map(|error| error.to_string()).or_else(|| {
+            state
+                .quarantine
+                .get(&listed.sha256)
+                .map(ToString::to_string)
+        }),
         runs_on: runs.map(|node| node.name.clone()).collect(),
+        provenance: listed.manifest.provenance.clone(),
+        builders: listed.builders.clone().unwrap_or_default(),
+        upgrades_from: listed
+            .manifest
+            .upgrades_from
+            .as_ref()
+            .map(ToString::to_string),
+        back_up_data: listed.manifest.back_up_data,
+        hard_fork: listed.manifest.hard_fork,
+        activation: Decision::from(reasons).into(),
     }
 }
 

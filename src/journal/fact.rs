@@ -119,6 +119,11 @@ facts! {
         about () => say!("releases come from {url}, and only what it has signed");
     MetadataKept { versions: Versions }
         about () => None;
+    /// The trusted repository offers it for the first time.
+    ReleaseDeclared { version: String, sha256: Digest }
+        about () => say!("{version} is out");
+    BuildersDisagree { version: String, sha256: Digest, builder: String }
+        about () => say!("ALARM: {builder} built another file than {version} from its source");
     RollsScheduled {
         window: Option<Window>,
         #[serde(default, skip_serializing_if = "BTreeSet::is_empty")] cohorts: BTreeSet<String>

@@ -1,6 +1,5 @@
 //! How a release becomes active, in the second seed's names: whether it may, and the cutover of one scope.
 
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -8,7 +7,6 @@ use serde_json::json;
 
 use super::Error;
 use crate::api::plans::{CreatePlan, Execute, PlanWritten};
-use crate::api::when::wall_ms;
 use crate::base::duration::Millis;
 use crate::base::ids::NodeName;
 use crate::orchestrator::{connect, control_socket};
@@ -18,40 +16,11 @@ use crate::plans::spec::Kind;
 pub use crate::plans::deadlines::InFlight as InFlightIncompatibilityAction;
 /// The hours in which something may be rolled.
 pub use crate::plans::window::Window;
+pub use crate::policy::{
+    Candidate as ActivationCandidate, Decision, Policy as ActivationPolicy, Reason,
+};
 
-/// What a cluster asks of a release before it rolls it without anybody's word.
-#[derive(Debug, Clone, Default)]
-pub struct ActivationPolicy {
-    /// What is for other cohorts than these is not for this cluster.
-    pub cohorts: BTreeSet<String>,
-    /// `None`: at any hour.
-    pub window: Option<Window>,
-    /// So many others must have said yes.
-    pub approvals: usize,
-}
-
-/// A release, as whoever signed it describes it, and how it stands now.
-#[derive(Debug, Clone, Copy)]
-pub struct ActivationCandidate<'a> {
-    pub version: &'a str,
-    pub cohort: Option<&'a str>,
-    /// Advice, against this host's own clock. RFC 3339.
-    pub not_before: Option<&'a str>,
-    /// Why it must not run here, if it must not: revoked, replaced, not certified, for another platform.
-    pub not_for_us: Option<&'a str>,
-    pub approvals: usize,
-    pub now_unix_ms: u64,
-}
-
-/// With every reason, not only the first.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Decision {
-    Allow,
-    /// It passes by itself, or with somebody's yes.
-    Defer(Vec<String>),
-    Deny(Vec<String>),
-}
-
+/// Judges by the same rules as the cluster's leader.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct OtaPolicyEvaluator;
 
@@ -113,39 +82,7 @@ impl OtaPolicyEvaluator {
         policy: &ActivationPolicy,
         candidate: &ActivationCandidate<'_>,
     ) -> Decision {
-        let ActivationCandidate {
-            version,
-            cohort,
-            not_before,
-            not_for_us,
-            approvals,
-            now_unix_ms,
-        } = *candidate;
-        let cohort = cohort.filter(|cohort| !policy.cohorts.contains(*cohort));
-        let cohort = cohort.map(|cohort| format!("{version} is for {cohort}"));
-        let denied: Vec<String> = not_for_us
-            .map(str::to_owned)
-            .into_iter()
-            .chain(cohort)
-            .collect();
-        if !denied.is_empty() {
-            return Decision::Deny(denied);
-        }
-        let is_early = |at: &&str| wall_ms(at).is_some_and(|at| now_unix_ms < at);
-        let early = not_before.filter(is_early);
-        let window = policy.window.as_ref();
-        let outside = window.filter(|window| window.left_ms(now_unix_ms).is_none());
-        let reasons = [
-            early.map(|at| format!("whoever signed it advises to wait until {at}")),
-            outside.map(|window| format!("it is not {window} (UTC)")),
-            (approvals < policy.approvals)
-                .then(|| format!("{approvals} of {} have approved it", policy.approvals)),
-        ];
-        let reasons: Vec<String> = reasons.into_iter().flatten().collect();
-        match reasons.is_empty() {
-            true => Decision::Allow,
-            false => Decision::Defer(reasons),
-        }
+        policy.reasons(candidate).into()
     }
 }
 
@@ -217,34 +154,4 @@ impl OtaManager {
             in_flight,
         })
     }
-}
-
-#[test]
-fn every_reason_against_a_release_is_said() {
-    let policy = ActivationPolicy {
-        approvals: 2,
-        ..ActivationPolicy::default()
-    };
-    let candidate = ActivationCandidate {
-        version: "1.1.0",
-        cohort: None,
-        not_before: Some("1970-01-02T00:00:00Z"),
-        not_for_us: None,
-        approvals: 2,
-        now_unix_ms: 86_400_000,
-    };
-    let judge = |candidate| OtaPolicyEvaluator::new().evaluate_activation(&policy, &candidate);
-    assert_eq!(judge(candidate), Decision::Allow);
-    let early = judge(ActivationCandidate {
-        approvals: 1,
-        now_unix_ms: 0,
-        ..candidate
-    });
-    assert!(matches!(early, Decision::Defer(reasons) if reasons.len() == 2));
-    let other = judge(ActivationCandidate {
-        cohort: Some("beta"),
-        not_for_us: Some("it was revoked"),
-        ..candidate
-    });
-    assert!(matches!(other, Decision::Deny(reasons) if reasons.len() == 2));
 }

@@ -71,6 +71,14 @@ pub struct Builders {
     pub needed: NonZeroUsize,
 }
 
+/// What enough builders agree on.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Certified {
+    /// Of all that went into it, with blanks between.
+    pub commits: String,
+    pub builders: BTreeSet<String>,
+}
+
 /// Why the word of others is not enough.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Doubt {
@@ -89,6 +97,16 @@ pub enum Doubt {
         "this host asks for a verifier's word that it was built in a trusted execution environment, and it has none that counts"
     )]
     Unverified,
+    #[error(
+        "its id does not follow from its source and its program: whoever signs releases must add it again"
+    )]
+    OtherId,
+    #[error("it is signed as built from commit {signed}, and its builders built {built}")]
+    OtherSource { signed: String, built: String },
+    #[error(
+        "this host runs only what you built too (origins.rebuilt): `aegis-updates release verify VERSION --rebuilt FILE` prints the line to add there"
+    )]
+    NotRebuilt,
 }
 
 impl Doubt {
@@ -97,6 +115,9 @@ impl Doubt {
             Self::Disputed { .. } => "builders_disagree",
             Self::Missing { .. } => "builders_missing",
             Self::Unverified => "tee_unverified",
+            Self::OtherId => "other_release_id",
+            Self::OtherSource { .. } => "other_source",
+            Self::NotRebuilt => "not_rebuilt",
         }
     }
 }
@@ -136,7 +157,7 @@ impl Build<'_> {
 
 impl Builders {
     /// Whether as many of them as are needed built this very file, from the same source.
-    pub fn judge(&self, certificates: &[Certificate], file: &Digest) -> Result<(), Doubt> {
+    pub fn judge(&self, certificates: &[Certificate], file: &Digest) -> Result<Certified, Doubt> {
         let (mut keys, mut names) = (BTreeSet::new(), BTreeSet::new());
         let mut by_source: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
         for certificate in certificates {
@@ -156,10 +177,13 @@ impl Builders {
             }
         }
         let needed = self.needed;
-        let found = by_source.into_values().max_by_key(BTreeSet::len);
-        let found = found.unwrap_or_default();
+        let found = by_source.into_iter().max_by_key(|(_, names)| names.len());
+        let (commits, found) = found.unwrap_or_default();
         match found.len() >= needed.get() {
-            true => Ok(()),
+            true => Ok(Certified {
+                commits,
+                builders: found,
+            }),
             false => Err(Doubt::Missing { needed, found }),
         }
     }

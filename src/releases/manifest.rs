@@ -6,14 +6,16 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::certificate::Certificate;
+use super::provenance::Provenance;
 use crate::base::digest::Digest;
 
 /// The fields that this program understands.
-const KNOWN: [&str; 14] = [
+const KNOWN: [&str; 15] = [
     "product",
     "version",
     "platform",
     "program",
+    "provenance",
     "notes",
     "upgrades_from",
     "back_up_data",
@@ -35,6 +37,8 @@ pub struct Manifest {
     /// The SHA-256 of the program, where the file is an archive in which it lies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub program: Option<Digest>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub provenance: Option<Provenance>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub notes: Option<String>,
     /// The oldest version in whose place it can be put.
@@ -79,6 +83,7 @@ impl Manifest {
             false => self.certificates,
         };
         Self {
+            provenance: self.provenance.or_else(|| before.provenance.clone()),
             notes: self.notes.or_else(|| before.notes.clone()),
             upgrades_from: self.upgrades_from.or_else(|| before.upgrades_from.clone()),
             back_up_data: self.back_up_data || before.back_up_data,

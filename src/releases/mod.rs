@@ -3,8 +3,10 @@
 
 pub mod builders;
 pub mod certificate;
+pub mod demands;
 pub mod enclave;
 mod exact;
 pub mod manifest;
+pub mod provenance;
 pub mod quarantine;
 pub mod repository;

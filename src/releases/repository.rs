@@ -34,12 +34,21 @@ pub struct Metadata {
     pub versions: Versions,
     /// The releases that it revokes, by their digest.
     pub revoked: BTreeMap<Digest, Revocation>,
+    /// Those of which a builder got another file, by the keys of the host that read it.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub disputed: BTreeMap<Digest, Dispute>,
     /// What is meant for everybody, for the hosts' platform: the newest, and after it what older clusters need before.
     #[serde(default)]
     pub offers: Vec<Release>,
     /// What is advised for some of these, where they are rolled by themselves.
     #[serde(default)]
     pub advice: BTreeMap<Digest, Advice>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Dispute {
+    pub version: String,
+    pub builder: String,
 }
 
 /// Of whoever signed a release. Who types its version need not follow it.

@@ -115,14 +115,7 @@ async fn maintain() -> Result<(), Box<dyn Error>> {
 /// A release goes to one scope, and where the database cannot do what was asked nothing is touched.
 async fn activate(service: &MaintenanceService) -> Result<(), Box<dyn Error>> {
     document::create_maintenance_service()?;
-    let candidate = ActivationCandidate {
-        version: "1.1.0",
-        cohort: None,
-        not_before: None,
-        not_for_us: None,
-        approvals: 0,
-        now_unix_ms: 0,
-    };
+    let candidate = ActivationCandidate::default();
     document::evaluate_activation(&ActivationPolicy::default(), &candidate).await;
     let manager = service.ota("1.1.0");
     let there = std::env::var(MAINTAIN)?;

@@ -119,7 +119,7 @@ async fn what_will_be_rolled_lies_on_every_host_before_its_time() {
     assert!(trusted.status.success(), "{trusted:?}");
     let hours = ["--yes", "release", "schedule", "daily 00:00-00:00"];
     told(&cluster, "n2", &hours).await;
-    let bytes = std::fs::read(signed).unwrap();
+    let bytes = std::fs::read(&signed).unwrap();
     let name = Digest::of(&bytes).to_string();
     wait_until(PATIENCE, "every host has it", async || {
         let mut hosts = cluster.hosts.iter();
@@ -140,6 +140,22 @@ async fn what_will_be_rolled_lies_on_every_host_before_its_time() {
     let summary = summary(&cluster).await;
     assert!(summary["progress"].is_null(), "{summary}");
     assert_eq!(versions(&summary), ["1.0.0"; 3]);
+
+    let shown = typed(&cluster, "n3", &["release", "show", "v1.1.0", "-o", "json"]).await;
+    let shown: Value = serde_json::from_slice(&shown.stdout).unwrap();
+    assert_eq!(shown["activation"]["decision"], "defer", "{shown}");
+    assert_eq!(shown["activation"]["reasons"][0]["code"], "too_early");
+    for (built, code) in [(signed, 0), (reference_node(), 3)] {
+        let verify = [
+            "release",
+            "verify",
+            "1.1.0",
+            "--rebuilt",
+            built.to_str().unwrap(),
+        ];
+        let done = typed(&cluster, "n1", &verify).await;
+        assert_eq!(done.status.code(), Some(code), "{done:?}");
+    }
 }
 
 /// Nobody types a roll here: the cluster takes what was signed, and leaves it when it is revoked.

@@ -265,11 +265,12 @@ impl Service for Core {
                 not_before: None,
                 certificates: Vec::new(),
                 critical: Vec::new(),
+                provenance: None,
             },
             url: format!("{}/targets/{version}", repository.url),
             sha256: Digest::of(version.as_bytes()),
             size: 7,
-            doubt: None,
+            builders: Ok(Default::default()),
         };
         let read = Read {
             releases: vec![

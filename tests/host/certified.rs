@@ -17,10 +17,10 @@ use rustls::pki_types::pem::PemObject as _;
 use super::interop::python;
 use super::threats::{NOW, World, binary, manifest};
 
-const SOURCE: (&str, &str) = ("https://source.example/aegis", "0a1b2c3d");
+pub const SOURCE: (&str, &str) = ("https://source.example/aegis", "0a1b2c3d");
 
 /// A host that asks for two of three builders.
-async fn world() -> World {
+pub async fn world() -> World {
     let world = World::new().await;
     let keys = ["ci", "lab", "friend"].map(|name| world.path(name));
     let public = keys.map(|key| keygen(&key).unwrap());
@@ -36,14 +36,14 @@ fn asking(builders: Vec<PathBuf>, needed: Option<usize>) -> Reach {
 }
 
 /// The word of `builder`, signed with the key of `by`, that it built a file with this content.
-async fn word(world: &World, by: &str, builder: &str, content: &str) -> Certificate {
+pub async fn word(world: &World, by: &str, builder: &str, content: &str) -> Certificate {
     let built = world.path("built");
     fs::write(&built, content).unwrap();
     let certified = certify(&built, builder, SOURCE, &world.path(by)).await;
     certified.unwrap()
 }
 
-async fn judged(
+pub async fn judged(
     world: &World,
     version: &str,
     certificates: Vec<Certificate>,
@@ -101,7 +101,7 @@ async fn builders_of_different_sources_do_not_count_together() {
             .unwrap()
     };
     let same = [ci.clone(), from(SOURCE.1).await];
-    assert_eq!(builders.judge(&same, &file), Ok(()));
+    assert_eq!(builders.judge(&same, &file).err(), None);
     let refused = builders.judge(&[ci, from("4e5f6a7b").await], &file);
     let said = refused.unwrap_err().to_string();
     assert!(said.contains("from the same source"), "{said}");
@@ -116,7 +116,10 @@ async fn equivocating_builders_block_the_release() {
     let lab = word(&world, "lab", "https://lab.example", "1.1.0").await;
     let friend = word(&world, "friend", "https://friend.example", "another").await;
     let builders = world.builders();
-    assert_eq!(builders.judge(&[ci.clone(), lab.clone()], &file), Ok(()));
+    assert_eq!(
+        builders.judge(&[ci.clone(), lab.clone()], &file).err(),
+        None
+    );
     let refused = builders.judge(&[ci, lab, friend.clone()], &file);
     let said = refused.unwrap_err().to_string();
     assert!(
@@ -140,7 +143,10 @@ async fn a_payload_or_its_type_swapped_under_a_signature() {
     let ci = word(&world, "ci", "https://ci.example", "1.1.0").await;
     let old = word(&world, "lab", "https://lab.example", "1.0.0").await;
     let lab = word(&world, "lab", "https://lab.example", "1.1.0").await;
-    assert_eq!(builders.judge(&[ci.clone(), lab.clone()], &file), Ok(()));
+    assert_eq!(
+        builders.judge(&[ci.clone(), lab.clone()], &file).err(),
+        None
+    );
     let [fresh, stale] = [&lab, &old].map(|it| serde_json::to_value(it).unwrap());
     let mut payload = fresh.clone();
     payload["signatures"] = stale["signatures"].clone();

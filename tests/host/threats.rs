@@ -48,6 +48,7 @@ pub fn manifest(version: &str) -> Manifest {
         hard_fork: false,
         certificates: Vec::new(),
         critical: Vec::new(),
+        provenance: None,
     }
 }
 

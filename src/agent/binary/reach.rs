@@ -37,6 +37,9 @@ pub struct Reach {
     /// Files with the public keys of those who verify that a release was built in a trusted execution environment: one of
     /// them must say so.
     pub tee_verifiers: Vec<PathBuf>,
+    /// A file with the digests of the programs that you built yourself, as `sha256sum` prints them: no other signed release
+    /// runs here.
+    pub rebuilt: Option<PathBuf>,
     /// So many earlier programs stay on this host, each for a way back to it; 4 where absent.
     pub releases_kept: Option<NonZeroUsize>,
     /// `false`: this host sends releases to no other, whatever it has. It still takes them from the others.
@@ -137,6 +140,7 @@ impl fmt::Debug for Reach {
             .field("builders", &self.builders)
             .field("builders_needed", &self.builders_needed)
             .field("tee_verifiers", &self.tee_verifiers)
+            .field("rebuilt", &self.rebuilt)
             .field("releases_kept", &self.releases_kept)
             .field("shares", &self.shares)
             .field("look_every", &self.look_every)

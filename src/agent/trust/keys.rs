@@ -14,6 +14,7 @@ use tough::sign::{Sign, parse_keypair};
 use super::make::Made;
 use crate::agent::binary::verify::digest_of;
 use crate::agent::files::write_durably;
+use crate::base::digest::Digest;
 use crate::releases::builders::Build;
 use crate::releases::certificate::{Certificate, encoded};
 use crate::releases::enclave::Verified;
@@ -75,10 +76,8 @@ pub async fn certify(
     (source, commit): (&str, &str),
     key: &Path,
 ) -> Made<Certificate> {
-    let unread = |error| format!("{}: {error}", file.display());
-    let opened = fs::File::open(file).map_err(unread)?;
     let build = Build {
-        file: digest_of(&opened).map_err(unread)?,
+        file: digest(file)?,
         builder,
         source,
         commit,
@@ -88,16 +87,18 @@ pub async fn certify(
 
 /// A verifier's word that this file was built in a trusted execution environment, as the evidence in another file shows.
 pub async fn attest(file: &Path, verifier: &str, evidence: &Path, key: &Path) -> Made<Certificate> {
-    let digest = |path: &Path| {
-        let digest = fs::File::open(path).and_then(|file| digest_of(&file));
-        digest.map_err(|error| format!("{}: {error}", path.display()))
-    };
     let verified = Verified {
         file: digest(file)?,
         verifier,
         evidence: digest(evidence)?,
     };
     signed(verified.statement(), key).await
+}
+
+/// Of a file that somebody named.
+pub fn digest(path: &Path) -> Made<Digest> {
+    let digest = fs::File::open(path).and_then(|file| digest_of(&file));
+    digest.map_err(|error| format!("{}: {error}", path.display()))
 }
 
 async fn signed(statement: serde_json::Result<Vec<u8>>, key: &Path) -> Made<Certificate> {

@@ -2,9 +2,11 @@
 //! log says later loosens it: a member that was broken into gives no other host a binary.
 
 pub mod carried;
+mod error;
 pub mod files;
 pub mod keys;
 pub mod make;
+pub mod publish;
 pub mod read;
 
 use std::collections::BTreeSet;
@@ -13,7 +15,8 @@ use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
-pub use read::{Error, Listed, Read};
+pub use error::Error;
+pub use read::{Listed, Read};
 use rustls::pki_types::SubjectPublicKeyInfoDer;
 use rustls::pki_types::pem::PemObject as _;
 use tempfile::TempDir;
@@ -24,9 +27,8 @@ use crate::agent::files::{self as disk, at, off_runtime, read_if_present, write_
 use crate::base::digest::Digest;
 use crate::plans::spec::Binary;
 use crate::plans::version;
-use crate::releases::builders::{Builders, Doubt};
-use crate::releases::certificate::Certificate;
-use crate::releases::enclave;
+use crate::releases::builders::Builders;
+use crate::releases::demands::Demands;
 use crate::releases::repository::Repository;
 
 /// The newest root that this host followed, from the first one that it got.
@@ -50,22 +52,8 @@ pub struct Keyring {
     builders_needed: Option<NonZeroUsize>,
     /// And of those who verify that it was built in a trusted execution environment.
     verifiers: Vec<PathBuf>,
-}
-
-/// Whose word a host asks for beside that of whoever signs releases.
-#[derive(Debug, Default)]
-pub struct Demands {
-    builders: Option<Builders>,
-    verifiers: BTreeSet<Vec<u8>>,
-}
-
-impl Demands {
-    fn judge(&self, certificates: &[Certificate], file: &Digest) -> Result<(), Doubt> {
-        if let Some(builders) = &self.builders {
-            builders.judge(certificates, file)?;
-        }
-        enclave::judge(&self.verifiers, certificates, file)
-    }
+    /// The list of what its operators built themselves.
+    rebuilt: Option<PathBuf>,
 }
 
 impl Keyring {
@@ -76,6 +64,7 @@ impl Keyring {
             builders: configured.builders.clone(),
             builders_needed: configured.builders_needed,
             verifiers: configured.tee_verifiers.clone(),
+            rebuilt: configured.rebuilt.clone(),
         }
     }
 
@@ -181,6 +170,7 @@ impl Keyring {
         Ok(Demands {
             builders: self.builders()?,
             verifiers: public_keys(&self.verifiers).map_err(Error::Verifiers)?,
+            rebuilt: self.rebuilt.as_deref().map(rebuilt).transpose()?,
         })
     }
 
@@ -236,6 +226,17 @@ impl Keyring {
         });
         made.await.map_err(Error::Kept)
     }
+}
+
+/// Lines as `sha256sum` prints them; any other line allows nothing.
+fn rebuilt(list: &Path) -> Result<BTreeSet<Digest>, Error> {
+    let text = fs::read_to_string(list);
+    let text = text
+        .map_err(|error| Error::Unread(format!("origins.rebuilt: {}: {error}", list.display())))?;
+    let first = text
+        .lines()
+        .filter_map(|line| line.split_whitespace().next());
+    Ok(first.filter_map(|word| word.parse().ok()).collect())
 }
 
 fn public_keys(files: &[PathBuf]) -> Result<BTreeSet<Vec<u8>>, String> {

@@ -1,6 +1,7 @@
 //! One reading of a release repository, by TUF 1.0 through `tough`: root after root from the one that is trusted, then
 //! timestamp, snapshot and targets. What it lists for this cluster, with every signature and version checked.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use jiff::Timestamp;
@@ -9,7 +10,7 @@ use tough::schema::{RoleType, Root, Signed, Target};
 use tough::{ExpirationEnforcement, RepositoryLoader, TargetName};
 use url::Url;
 
-use super::Demands;
+use super::Error;
 use super::files::Files;
 use crate::agent::binary;
 use crate::agent::files as disk;
@@ -18,9 +19,10 @@ use crate::plans::origins::in_archive;
 use crate::plans::spec::Release;
 use crate::plans::version;
 use crate::releases::builders::Doubt;
+use crate::releases::demands::Demands;
 use crate::releases::manifest::Manifest;
 use crate::releases::quarantine::Revocation;
-use crate::releases::repository::{Advice, Metadata, Repository, Versions};
+use crate::releases::repository::{Advice, Dispute, Metadata, Repository, Versions};
 
 /// `tough` notes there when it last ran by the host's clock, and refuses to run earlier. Here the log's time counts.
 const LAST_RUN: &str = "latest_known_time.json";
@@ -50,91 +52,8 @@ pub struct Listed {
     pub sha256: Digest,
     /// Of the file, which may be an archive.
     pub size: u64,
-    /// Why the certificates of its builders are not enough for the host that read it.
-    pub doubt: Option<Doubt>,
-}
-
-#[derive(Debug, thiserror::Error)]
-pub enum Error {
-    #[error(transparent)]
-    Kept(disk::Error),
-    #[error(
-        "this host runs signed releases only, and the cluster trusts no repository any more: `aegis-updates release trust`"
-    )]
-    NoRepository,
-    #[error(
-        "the release repository {url} is not the one that this host's join token names: join it anew with a new token, \
-         where the other one is right"
-    )]
-    OtherRoot { url: String },
-    #[error("this host reads no release repository: {0}")]
-    Unread(String),
-    #[error("no release of {url} can be trusted now: {why}")]
-    Untrusted {
-        url: String,
-        why: String,
-        /// Which rule its metadata breaks.
-        code: &'static str,
-    },
-    /// Whoever shows old metadata hides what came after it.
-    #[error(
-        "the {role} metadata of {url} ended on {at}: whoever publishes it renews it with `aegis-updates release renew`"
-    )]
-    Expired {
-        url: String,
-        role: RoleType,
-        at: String,
-    },
-    #[error("{digest} is no signed release of {url}")]
-    Unsigned { digest: Digest, url: String },
-    #[error("the signed release is {signed}, and {asked} was asked for")]
-    OtherVersion { signed: Version, asked: String },
-    #[error("{version} was revoked by whoever signed it: {why}")]
-    Revoked { version: Version, why: String },
-    #[error(
-        "{version} can be put in place of {from} and newer, and {running} runs: roll {from} first"
-    )]
-    TooFar {
-        version: Version,
-        from: Version,
-        running: String,
-    },
-    #[error("{by} takes the place of {version}, says whoever signed them")]
-    Superseded { version: Version, by: Version },
-    #[error("{version}: {doubt}")]
-    Uncertified { version: Version, doubt: Doubt },
-    #[error("origins.builders of this host: {0}")]
-    Builders(String),
-    #[error("origins.tee_verifiers of this host: {0}")]
-    Verifiers(String),
-    #[error("{version} is signed for {platform}, and this host is {own}")]
-    OtherPlatform {
-        version: Version,
-        platform: String,
-        own: String,
-    },
-}
-
-impl Error {
-    /// Stable, snake_case: which rule was broken.
-    pub const fn code(&self) -> &'static str {
-        match self {
-            Self::Kept(_) | Self::Unread(_) | Self::Builders(_) | Self::Verifiers(_) => {
-                "repository_unread"
-            }
-            Self::NoRepository => "no_repository",
-            Self::OtherRoot { .. } => "other_root",
-            Self::Untrusted { code, .. } => code,
-            Self::Expired { .. } => "metadata_expired",
-            Self::Unsigned { .. } => "release_unsigned",
-            Self::OtherVersion { .. } => "other_version",
-            Self::Revoked { .. } => "revoked",
-            Self::TooFar { .. } => "too_far",
-            Self::Superseded { .. } => "superseded",
-            Self::Uncertified { doubt, .. } => doubt.code(),
-            Self::OtherPlatform { .. } => "other_platform",
-        }
-    }
+    /// Whose certificates count for the host that read it, or why that is not enough.
+    pub builders: Result<BTreeSet<String>, Doubt>,
 }
 
 /// `demands`: whose certificates a release needs.
@@ -197,6 +116,7 @@ pub async fn read(
             },
             files: files.seen(),
             revoked,
+            disputed: releases.iter().filter_map(Listed::dispute).collect(),
             offers: for_everybody(&releases),
             advice: releases.iter().filter_map(Listed::advice).collect(),
         },
@@ -220,9 +140,7 @@ fn releases(
     let listed = targets.filter_map(|(name, target)| listed(name, target, targets_url, hashed));
     let of_it = listed.filter(|listed| listed.manifest.product == product);
     let judged = of_it.map(|listed| Listed {
-        doubt: demands
-            .judge(&listed.manifest.certificates, &listed.sha256)
-            .err(),
+        builders: demands.judge(&listed.manifest, &listed.sha256),
         ..listed
     });
     let mut releases: Vec<Listed> = judged.collect();
@@ -345,7 +263,7 @@ fn listed(name: &TargetName, target: &Target, targets_url: &Url, hashed: bool) -
         },
         sha256: program.unwrap_or(sha256),
         size: target.length,
-        doubt: None,
+        builders: Ok(BTreeSet::new()),
     })
 }
 
@@ -386,6 +304,14 @@ impl Listed {
         let reason = self.manifest.revoked.clone()?;
         let version = self.manifest.version.to_string();
         Some((self.sha256, Revocation { version, reason }))
+    }
+
+    fn dispute(&self) -> Option<(Digest, Dispute)> {
+        let Err(Doubt::Disputed { builder }) = self.builders.clone() else {
+            return None;
+        };
+        let version = self.manifest.version.to_string();
+        Some((self.sha256, Dispute { version, builder }))
     }
 
     fn advice(&self) -> Option<(Digest, Advice)> {
@@ -455,12 +381,12 @@ impl Listed {
                 own: platform(),
             });
         }
-        match &self.doubt {
-            Some(doubt) => Err(Error::Uncertified {
+        match &self.builders {
+            Err(doubt) => Err(Error::Uncertified {
                 version: version.clone(),
                 doubt: doubt.clone(),
             }),
-            None => Ok(()),
+            Ok(_) => Ok(()),
         }
     }
 }

@@ -1,20 +1,26 @@
 //! `release add`: a program, or an archive with it, becomes a signed release.
 
+use std::collections::BTreeMap;
+use std::error::Error;
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
 use semver::Version;
+use serde_json::Value;
 
 use super::Signing;
 use crate::agent::binary::archive::{self, Unclear};
+use crate::agent::trust::keys::digest;
 use crate::agent::trust::make::Workshop;
 use crate::agent::trust::read::platform;
 use crate::api::when::Moment;
 use crate::base::digest::Digest;
 use crate::plans::version;
+use crate::releases::certificate::Certificate;
 use crate::releases::manifest::Manifest;
+use crate::releases::provenance::Provenance;
 
 /// With which programs of Linux begin.
 const MAGIC: [u8; 4] = *b"\x7fELF";
@@ -35,6 +41,15 @@ pub struct Add {
     /// the product
     #[arg(long, value_name = "PATH")]
     program: Option<PathBuf>,
+    /// The repository of its source; builders' certificates then count only for --commit
+    #[arg(long, value_name = "URL", requires = "commit")]
+    source: Option<String>,
+    /// From which it was built
+    #[arg(long, requires = "source")]
+    commit: Option<String>,
+    /// A build recipe, a toolchain's description or a lock file, whose SHA-256 is signed with it; once for each
+    #[arg(long, value_name = "FILE", requires = "source")]
+    input: Vec<PathBuf>,
     /// What operators should know of it
     #[arg(long)]
     notes: Option<String>,
@@ -85,16 +100,16 @@ fn is_program(file: &Path) -> Result<(), String> {
 
 pub async fn add(asked: Add) -> Result<String, String> {
     is_program(&asked.file)?;
-    let read = |path: PathBuf| {
-        let text = std::fs::read_to_string(&path).map_err(|error| error.to_string());
-        let read = text.and_then(|text| serde_json::from_str(&text).map_err(|e| e.to_string()));
-        read.map_err(|why| format!("{} is no certificate: {why}", path.display()))
-    };
-    let certificates: Result<_, String> = asked.certificate.into_iter().map(read).collect();
+    let certificates: Result<_, String> = asked
+        .certificate
+        .iter()
+        .map(|path| certificate(path))
+        .collect();
     let called = asked.program.as_deref();
     let program = program_in(&asked.file, called.unwrap_or(Path::new(&asked.product)))?;
     let (name, program) = program.unzip();
     let manifest = Manifest {
+        provenance: provenance(&asked, program)?,
         product: asked.product,
         version: asked.version,
         platform: asked.platform.unwrap_or_else(platform),
@@ -132,6 +147,40 @@ pub async fn add(asked: Add) -> Result<String, String> {
         "{product} {version} is signed{}",
         name.unwrap_or_default()
     ))
+}
+
+/// An envelope, alone or in a Sigstore bundle, as build services hand it out.
+fn certificate(path: &Path) -> Result<Certificate, String> {
+    let read = || -> Result<Certificate, Box<dyn Error>> {
+        let whole: Value = serde_json::from_slice(&std::fs::read(path)?)?;
+        let envelope = whole.get("dsseEnvelope").unwrap_or(&whole);
+        Ok(serde_json::from_value(envelope.clone())?)
+    };
+    read().map_err(|why| format!("{} is no certificate: {why}", path.display()))
+}
+
+/// `program`: its digest, where it lies in an archive.
+fn provenance(asked: &Add, program: Option<Digest>) -> Result<Option<Provenance>, String> {
+    let Some((source, commit)) = asked.source.clone().zip(asked.commit.clone()) else {
+        return Ok(None);
+    };
+    let mut inputs = BTreeMap::new();
+    for path in &asked.input {
+        let name = path.file_name().unwrap_or_default().display();
+        if inputs.insert(name.to_string(), digest(path)?).is_some() {
+            return Err(format!(
+                "two inputs are called {name}: give one another name"
+            ));
+        }
+    }
+    let program = program.map_or_else(|| digest(&asked.file), Ok)?;
+    Ok(Some(Provenance::new(
+        &asked.product,
+        source,
+        commit,
+        inputs,
+        &program,
+    )))
 }
 
 /// `None`: the file is the program.

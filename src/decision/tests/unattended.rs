@@ -7,11 +7,13 @@ use crate::base::digest::Digest;
 use crate::base::ids::PlanId;
 use crate::decision::attention::explain;
 use crate::fleet::view::Heard;
-use crate::machine::commands::Command;
+use crate::journal::fact::Fact;
+use crate::machine::commands::keep_metadata::news;
+use crate::machine::commands::{Command, KeepMetadata, QuarantineRelease};
 use crate::plans::plan::Status;
 use crate::plans::spec::Release;
 use crate::releases::quarantine::{Cause, Quarantine};
-use crate::releases::repository::{Advice, Metadata, Repository};
+use crate::releases::repository::{Advice, Dispute, Metadata, Repository};
 
 /// 18 November 2026, a Wednesday, at 11:06.
 const NOW: u64 = 1_795_000_000_000;
@@ -243,4 +245,35 @@ fn a_way_back_to_another_revoked_release_is_for_a_person() {
         since_wall_ms: 0,
     });
     assert_eq!(table.decide().proposal, None);
+}
+
+#[test]
+fn builders_who_disagree_are_told_until_the_release_is_in_quarantine() {
+    let mut table = quiet(None);
+    let (sha256, version) = (Digest::of(b"forged"), "1.3.0".to_owned());
+    let known = table.state.repositories.get(&()).unwrap().metadata.clone();
+    let mut metadata = known.clone();
+    metadata.versions.targets += 1;
+    let builder = "https://lab.example".to_owned();
+    metadata.disputed = [(
+        sha256,
+        Dispute {
+            version: version.clone(),
+            builder,
+        },
+    )]
+    .into();
+    assert!(matches!(
+        news(&known, &metadata)[..],
+        [Fact::BuildersDisagree { .. }]
+    ));
+    assert_eq!(news(&metadata, &metadata), []);
+    let is_told = |table: &Table| {
+        let waits = explain(&table.state, &table.view);
+        waits.iter().any(|wait| wait.code == "builders_disagree")
+    };
+    table.commit(KeepMetadata { metadata }.into());
+    assert!(is_told(&table));
+    table.commit(QuarantineRelease { sha256, version }.into());
+    assert!(!is_told(&table));
 }

@@ -9,6 +9,7 @@ use crate::machine::commands::{Apply, Who};
 use crate::machine::quarantine;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Reply, State};
+use crate::plans::spec::Release;
 use crate::releases::repository::Metadata;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,13 +35,38 @@ impl Apply for KeepMetadata {
             let limit = METADATA_SIZE_MAX;
             return Err(Refusal::MetadataTooLarge { size, limit });
         }
+        let news = news(&repository.metadata, metadata);
         if let Some(repository) = state.repositories.get_mut(&()) {
             repository.metadata = metadata.clone();
         }
         context.facts.push(Fact::MetadataKept {
             versions: metadata.versions,
         });
+        context.facts.extend(news);
         quarantine::revoke(state, context, &metadata.revoked);
         Ok(Reply::Done)
     }
+}
+
+/// What people should hear of newer metadata.
+pub fn news(known: &Metadata, newer: &Metadata) -> Vec<Fact> {
+    let is_new = |release: &&Release| known.offers.iter().all(|old| old.version < release.version);
+    let declared = newer
+        .offers
+        .iter()
+        .filter(is_new)
+        .map(|release| Fact::ReleaseDeclared {
+            version: release.version.to_string(),
+            sha256: release.sha256,
+        });
+    let disputed = newer
+        .disputed
+        .iter()
+        .filter(|(sha256, _)| !known.disputed.contains_key(sha256));
+    let disputed = disputed.map(|(sha256, dispute)| Fact::BuildersDisagree {
+        version: dispute.version.clone(),
+        sha256: *sha256,
+        builder: dispute.builder.clone(),
+    });
+    declared.chain(disputed).collect()
 }

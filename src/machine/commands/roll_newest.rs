@@ -4,8 +4,6 @@
 use serde::{Deserialize, Serialize};
 
 use crate::base::digest::Digest;
-use crate::base::duration::told;
-use crate::base::ids::{NodeName, PlanId};
 use crate::machine::apply::Context;
 use crate::machine::approvals;
 use crate::machine::commands::{Apply, Who};
@@ -15,10 +13,10 @@ use crate::machine::refusal::Refusal;
 use crate::machine::request::{check_order, check_request};
 use crate::machine::starting::{add, ready_to_start, start};
 use crate::machine::state::{Reply, State};
-use crate::plans::plan::Plan;
 use crate::plans::spec::{Kind, Release};
 use crate::plans::strategy::Strategy;
-use crate::plans::window::Window;
+use crate::policy::{Candidate, Policy, Reason};
+use crate::releases::repository::Repository;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RollNewest {
@@ -50,80 +48,78 @@ impl Apply for RollNewest {
 
 /// The newest signed release that every node can take.
 pub fn offered(state: &State) -> Option<&Release> {
+    newest_of(state, state.repositories.get(&())?)
+}
+
+fn newest_of<'a>(state: &State, repository: &'a Repository) -> Option<&'a Release> {
     let names = state.nodes.keys().cloned().collect();
-    let mut offers = state.repositories.get(&())?.offers();
+    let mut offers = repository.offers();
     offers.find(|release| check_order(state, release, &names).is_ok())
 }
 
-/// What speaks against rolling the newest release by itself now.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Against {
-    /// Told with the hours themselves.
-    #[error("it is not {0} (UTC), or too little of that is left")]
-    Outside(Window),
-    #[error("whoever signed it advises to wait another {0}")]
-    TooEarly(String),
-    #[error("others must approve it")]
-    Approvals,
-    #[error("nobody would be served while it begins")]
-    HardFork,
-    /// Whatever came of that is for a person.
-    #[error("plan {0} was for it already")]
-    Planned(PlanId),
-    #[error("plan {0} is live")]
-    Live(PlanId),
-    #[error("{0}")]
-    Held(String),
-    #[error("{0}")]
-    Refused(Refusal),
-    #[error("{0} is not well")]
-    Unwell(NodeName),
+/// The newest release, and what speaks against it. `None`: there is nothing to roll, or nobody asked for it.
+pub fn against(state: &State) -> Option<(&Release, Vec<Reason>)> {
+    let repository = state.repositories.get(&())?;
+    repository.window.as_ref()?;
+    let newest = offered(state)?;
+    let reasons = reasons(state, repository, newest);
+    (!reasons.contains(&Reason::Active)).then_some((newest, reasons))
 }
 
-/// `None`: there is nothing that could be, or nobody asked for it. What every member can judge.
-pub fn against(state: &State) -> Option<(&Release, Vec<Against>)> {
-    let repository = state.repositories.get(&())?;
-    let window = repository.window.as_ref()?;
-    let newest = offered(state)?;
-    let not_before = repository
-        .advice(newest)
-        .and_then(|advice| advice.not_before_wall_ms);
-    let early = not_before.and_then(|from| from.checked_sub(state.head.clock.wall_ms));
-    let early = early.filter(|left| *left > 0);
+/// What speaks against rolling this release by itself now, as far as every member can judge.
+pub fn reasons(state: &State, repository: &Repository, release: &Release) -> Vec<Reason> {
     let nodes = state.nodes.values();
-    let moved = nodes.filter(|node| node.database.digest != Some(newest.sha256));
-    let moved = moved.count();
+    let moved = nodes
+        .filter(|node| node.database.digest != Some(release.sha256))
+        .count();
     if moved == 0 {
-        return None;
+        return vec![Reason::Active];
     }
-    let needed = Strategy::default().needs(window, moved, false);
-    let left = window.left_ms(state.head.clock.wall_ms);
-    let has_time = left.is_some_and(|left| left >= needed.0);
-    let is_of_it = |plan: &&Plan| {
-        let release = plan.release.as_ref();
-        release.is_some_and(|release| release.sha256 == newest.sha256)
+    let policy = Policy {
+        cohorts: repository.cohorts.clone(),
+        window: repository.window.clone(),
+        approvals: approvals::are_asked_for(state).into(),
     };
-    let planned = state.plans.values().rev().find(is_of_it);
-    let request = check_request(state, Some(newest), None, &Strategy::default());
-    let found = [
-        (!has_time).then(|| Against::Outside(window.clone())),
-        early.map(|left| Against::TooEarly(told(left))),
-        approvals::are_asked_for(state).then_some(Against::Approvals),
-        newest.hard_fork.then_some(Against::HardFork),
-        planned.map(|plan| Against::Planned(plan.id)),
-        state.live_plan().map(|plan| Against::Live(plan.id)),
+    let (advice, strategy) = (repository.advice(release), Strategy::default());
+    let takes = policy
+        .window
+        .as_ref()
+        .map(|window| strategy.needs(window, moved, false));
+    let mut reasons = policy.reasons(&Candidate {
+        cohort: advice.and_then(|advice| advice.cohort.as_deref()),
+        not_before_unix_ms: advice.and_then(|advice| advice.not_before_wall_ms),
+        hard_fork: release.hard_fork,
+        approvals: 0,
+        takes_ms: takes.map_or(0, |takes| takes.0),
+        now_unix_ms: state.head.clock.wall_ms,
+    });
+    let is_it = |other: Option<&Release>| other.is_some_and(|other| other.sha256 == release.sha256);
+    let planned = state
+        .plans
+        .values()
+        .rev()
+        .find(|plan| is_it(plan.release.as_ref()));
+    let request = check_request(state, Some(release), None, &strategy);
+    let of_state = [
+        (!is_it(newest_of(state, repository))).then_some(Reason::NotNewest),
+        planned.map(|plan| Reason::Planned(plan.id)),
+        state.live_plan().map(|plan| Reason::Live(plan.id)),
         held::hold(state)
             .err()
-            .map(|held| Against::Held(held.detail)),
-        request.err().map(Against::Refused),
+            .map(|held| Reason::Held(held.detail)),
+        request.err().map(|refusal| Reason::Refused {
+            code: refusal.code(),
+            detail: refusal.to_string(),
+        }),
     ];
-    Some((newest, found.into_iter().flatten().collect()))
+    reasons.extend(of_state.into_iter().flatten());
+    reasons
 }
 
 /// The release that only waits for its time: hosts fetch it ahead.
 pub fn awaited(state: &State) -> Option<&Release> {
     let (newest, against) = against(state)?;
-    let passes = |reason: &Against| matches!(reason, Against::Outside(_) | Against::TooEarly(_));
+    let passes = |reason: &Reason| matches!(reason, Reason::Outside(_) | Reason::TooEarly { .. });
     (!against.is_empty() && against.iter().all(passes)).then_some(newest)
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use super::keep_metadata::news;
 use crate::base::digest::Digest;
 use crate::base::limits::METADATA_SIZE_MAX;
 use crate::journal::fact::Fact;
@@ -15,7 +16,7 @@ use crate::machine::request::check_url;
 use crate::machine::starting::no_live_plan;
 use crate::machine::state::{Reply, State};
 use crate::releases::quarantine::Quarantine;
-use crate::releases::repository::Repository;
+use crate::releases::repository::{Metadata, Repository};
 
 /// Already read once by the member that proposes it, so with its newest metadata.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -62,6 +63,9 @@ impl Apply for TrustRepository {
             product: repository.product.clone(),
             root: Digest::of(repository.root.as_bytes()),
         });
+        context
+            .facts
+            .extend(news(&Metadata::default(), &repository.metadata));
         quarantine::revoke(state, context, &repository.metadata.revoked);
         Ok(Reply::Done)
     }

@@ -76,6 +76,7 @@ fn revoke(log: &mut Log, version: u64) -> Result<Reply, Refusal> {
         reason: "it loses writes".to_owned(),
     };
     let metadata = Metadata {
+        disputed: Default::default(),
         files: BTreeMap::new(),
         versions: Versions {
             root: 1,

@@ -64,7 +64,7 @@ fn judge(bytes: &[u8], builders: &Builders) -> Result<Verdict, String> {
         return Err("nobody verified where that was built".to_owned());
     }
     match builders.judge(certificates, &Digest::of(b"built")) {
-        Ok(()) => Ok(Verdict::Accepted),
+        Ok(_) => Ok(Verdict::Accepted),
         Err(_) => Ok(Verdict::Refused),
     }
 }

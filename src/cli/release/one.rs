@@ -1,0 +1,117 @@
+//! One signed release: all that is said of it, and whether somebody's own build is the same.
+
+use std::path::Path;
+
+use super::{bytes, names};
+use crate::agent::trust::keys::digest;
+use crate::agent::trust::read::platform;
+use crate::api::releases::{Activation, ActivationDecision, Release, Releases};
+use crate::cli::exit::{Exit, Failure};
+use crate::cli::output::{self, Column, columns};
+use crate::cli::say::{complain, data, note};
+use crate::cli::status::wrapped;
+use crate::cli::{Done, Session};
+use crate::plans::version;
+use crate::releases::provenance::Provenance;
+
+/// What a terminal has left beside the headings.
+const WIDTH: usize = 78;
+
+const RELEASE: &[Column<Release>] = columns![Release:
+    "version" version, "platform" platform, "size" size_bytes as bytes, "sha256" sha256, "notes" notes,
+    "built from" provenance as source, "certified by" builders as names, "upgrades from" upgrades_from,
+    "copies the data" back_up_data, "hard fork" hard_fork, "runs on" runs_on as names,
+    "can be rolled" not_for_us as can, "rolls by itself" activation as by_itself,
+];
+
+pub async fn show(session: &Session, version: &str) -> Done {
+    let release = signed(session, version).await?;
+    output::fields(session.globals.output, &release, &release, RELEASE);
+    Ok(Exit::Reached)
+}
+
+/// The member that answers has checked the signatures, from its own root on.
+pub async fn verify(session: &Session, version: &str, rebuilt: Option<&Path>) -> Done {
+    let release = signed(session, version).await?;
+    let Release {
+        version, sha256, ..
+    } = &release;
+    let against = match rebuilt {
+        None => release.not_for_us.clone(),
+        Some(file) => {
+            let own = digest(file).map_err(Failure::usage)?;
+            (own != *sha256).then(|| {
+                format!(
+                    "{} is not what was signed as {version}\n  signed  {sha256}\n  yours   {own}\n  \
+                     help: `aegis-updates release show {version}` says from what it was built",
+                    file.display()
+                )
+            })
+        }
+    };
+    if let Some(why) = against {
+        complain(&why);
+        return Ok(Exit::Refused);
+    }
+    match rebuilt {
+        Some(file) => note!(
+            "{} is the very program that was signed as {version}",
+            file.display()
+        ),
+        None => note!("{version} is signed, and can be rolled"),
+    }
+    data(&format!("{sha256}  {version}"));
+    Ok(Exit::Reached)
+}
+
+/// For this machine's platform, where there are several.
+async fn signed(session: &Session, version: &str) -> Result<Release, Failure> {
+    let known: Releases = session.client.get("/releases").await?;
+    let same = known
+        .releases
+        .into_iter()
+        .filter(|release| version::same(&release.version, version));
+    same.max_by_key(|release| release.platform == platform())
+        .ok_or_else(|| {
+            Failure::usage(format!(
+                "{version} is no signed release: `aegis-updates release list` shows them"
+            ))
+        })
+}
+
+fn source(provenance: &Option<Provenance>) -> String {
+    let Some(Provenance {
+        id,
+        source,
+        commit,
+        inputs,
+    }) = provenance
+    else {
+        return "not said".to_owned();
+    };
+    let inputs = inputs
+        .iter()
+        .map(|(name, sha256)| format!("\n{name} {sha256}"));
+    format!(
+        "{source}\ncommit {commit}{}\nrelease id {id}",
+        inputs.collect::<String>()
+    )
+}
+
+fn can(not_for_us: &Option<String>) -> String {
+    match not_for_us {
+        Some(why) => wrapped(&format!("no: {why}"), WIDTH, "").join("\n"),
+        None => "yes".to_owned(),
+    }
+}
+
+fn by_itself(activation: &Activation) -> String {
+    let word = match activation.decision {
+        ActivationDecision::Allow => "now",
+        ActivationDecision::Defer => "later",
+        ActivationDecision::Deny => "no",
+    };
+    let reasons = activation.reasons.iter();
+    let lines = reasons.flat_map(|reason| wrapped(&format!("- {}", reason.detail), WIDTH, "  "));
+    lines.fold(word.to_owned(), |text, line| text + "\n" + &line)
+}

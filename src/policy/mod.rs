@@ -1,0 +1,205 @@
+//! Whether a release becomes active without anybody typing it: allow, defer or deny, with every reason. The leader, the
+//! API and the library all ask here. Whose signatures count is each host's own to say (`agent::trust`).
+
+use std::collections::BTreeSet;
+
+use crate::base::duration::told;
+use crate::base::ids::{NodeName, PlanId};
+use crate::plans::window::Window;
+
+/// What a cluster asks of a release before it rolls it by itself.
+#[derive(Debug, Clone, Default)]
+pub struct Policy {
+    /// A release that is signed for another cohort is denied.
+    pub cohorts: BTreeSet<String>,
+    /// `None`: nothing is rolled by itself.
+    pub window: Option<Window>,
+    /// So many others must have said yes.
+    pub approvals: usize,
+}
+
+/// A release, as whoever signed it describes it, and how it stands now.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Candidate<'a> {
+    pub cohort: Option<&'a str>,
+    /// The signer's advice, compared with `now_unix_ms`.
+    pub not_before_unix_ms: Option<u64>,
+    pub hard_fork: bool,
+    pub approvals: usize,
+    /// So much of the window must be left.
+    pub takes_ms: u64,
+    pub now_unix_ms: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Decision {
+    Allow,
+    /// Every reason may pass by itself.
+    Defer(Vec<Reason>),
+    /// At least one reason stays until a person acts.
+    Deny(Vec<Reason>),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Reason {
+    #[error("no hours are set for that: `aegis-updates release schedule HOURS`")]
+    NotScheduled,
+    #[error("it is for clusters of the cohort {0}")]
+    OtherCohort(String),
+    #[error("it is not {0} (UTC), or too little of that is left")]
+    Outside(Window),
+    #[error("whoever signed it advises to wait another {}", told(*left_ms))]
+    TooEarly { left_ms: u64 },
+    #[error("others must approve it")]
+    Approvals,
+    #[error("nobody would be served while it begins")]
+    HardFork,
+    #[error("it is not the newest stable release that every node can take")]
+    NotNewest,
+    #[error("every node runs it already")]
+    Active,
+    /// Each release is tried once.
+    #[error("plan {0} was for it already")]
+    Planned(PlanId),
+    #[error("plan {0} is live")]
+    Live(PlanId),
+    #[error("{0}")]
+    Held(String),
+    /// Whoever typed `roll` would be refused too.
+    #[error("{detail}")]
+    Refused { code: &'static str, detail: String },
+    #[error("{0} is not well")]
+    Unwell(NodeName),
+}
+
+impl Policy {
+    /// All that this policy has against the release.
+    pub fn reasons(&self, candidate: &Candidate<'_>) -> Vec<Reason> {
+        let now = candidate.now_unix_ms;
+        let hours = match &self.window {
+            None => Some(Reason::NotScheduled),
+            Some(window) if window.left_ms(now) >= Some(candidate.takes_ms) => None,
+            Some(window) => Some(Reason::Outside(window.clone())),
+        };
+        let cohort = candidate
+            .cohort
+            .filter(|cohort| !self.cohorts.contains(*cohort));
+        let early = candidate.not_before_unix_ms.filter(|from| now < *from);
+        let found = [
+            hours,
+            cohort.map(|cohort| Reason::OtherCohort(cohort.to_owned())),
+            early.map(|from| Reason::TooEarly {
+                left_ms: from - now,
+            }),
+            (candidate.approvals < self.approvals).then_some(Reason::Approvals),
+            candidate.hard_fork.then_some(Reason::HardFork),
+        ];
+        found.into_iter().flatten().collect()
+    }
+}
+
+impl From<Vec<Reason>> for Decision {
+    fn from(reasons: Vec<Reason>) -> Self {
+        match reasons.iter().all(Reason::passes) {
+            true if reasons.is_empty() => Self::Allow,
+            true => Self::Defer(reasons),
+            false => Self::Deny(reasons),
+        }
+    }
+}
+
+impl Reason {
+    /// Stable, snake_case.
+    pub const fn code(&self) -> &'static str {
+        match self {
+            Self::NotScheduled => "not_scheduled",
+            Self::OtherCohort(_) => "other_cohort",
+            Self::Outside(_) => "outside_window",
+            Self::TooEarly { .. } => "too_early",
+            Self::Approvals => "not_approved",
+            Self::HardFork => "hard_fork",
+            Self::NotNewest => "not_newest",
+            Self::Active => "active",
+            Self::Planned(_) => "tried",
+            Self::Live(_) => "plan_live",
+            Self::Held(_) => "held",
+            Self::Refused { code, .. } => code,
+            Self::Unwell(_) => "node_unwell",
+        }
+    }
+
+    const fn passes(&self) -> bool {
+        matches!(
+            self,
+            Self::Outside(_)
+                | Self::TooEarly { .. }
+                | Self::Live(_)
+                | Self::Held(_)
+                | Self::Unwell(_)
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HOUR: u64 = 3_600_000;
+
+    fn judged(policy: &Policy, candidate: Candidate<'_>) -> String {
+        let (word, reasons) = match policy.reasons(&candidate).into() {
+            Decision::Allow => ("allow", Vec::new()),
+            Decision::Defer(reasons) => ("defer", reasons),
+            Decision::Deny(reasons) => ("deny", reasons),
+        };
+        reasons
+            .iter()
+            .fold(word.to_owned(), |text, reason| text + " " + reason.code())
+    }
+
+    #[test]
+    fn every_reason_is_said_and_the_gravest_decides() {
+        let policy = Policy {
+            window: Some("daily 02:00-04:00".parse().unwrap()),
+            cohorts: ["early".to_owned()].into(),
+            approvals: 1,
+        };
+        let due = Candidate {
+            cohort: Some("early"),
+            not_before_unix_ms: Some(3 * HOUR),
+            approvals: 1,
+            takes_ms: HOUR,
+            now_unix_ms: 3 * HOUR,
+            ..Candidate::default()
+        };
+        assert_eq!(judged(&policy, due), "allow");
+        let long = Candidate {
+            takes_ms: HOUR + 1,
+            ..due
+        };
+        assert_eq!(judged(&policy, long), "defer outside_window");
+        let early = Candidate {
+            now_unix_ms: HOUR,
+            ..due
+        };
+        assert_eq!(judged(&policy, early), "defer outside_window too_early");
+        let other = Candidate {
+            cohort: Some("beta"),
+            approvals: 0,
+            hard_fork: true,
+            ..early
+        };
+        assert_eq!(
+            judged(&policy, other),
+            "deny outside_window other_cohort too_early not_approved hard_fork"
+        );
+    }
+
+    #[test]
+    fn nothing_becomes_active_unless_somebody_asked_for_that() {
+        assert_eq!(
+            judged(&Policy::default(), Candidate::default()),
+            "deny not_scheduled"
+        );
+    }
+}

@@ -1,0 +1,52 @@
+//! What a release was built from, and the id that follows from that and from the program that came out.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use utoipa::ToSchema;
+
+use crate::base::digest::Digest;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Provenance {
+    /// The release's id: SHA-256 of the JSON array `[product, source, commit, inputs, program's SHA-256]`, without blanks,
+    /// with the inputs in the order of their names.
+    pub id: Digest,
+    /// URL of the source's repository.
+    pub source: String,
+    pub commit: String,
+    /// SHA-256 of the build recipe, the toolchain's description and lock files, by file name.
+    #[serde(default)]
+    pub inputs: BTreeMap<String, Digest>,
+}
+
+impl Provenance {
+    pub fn new(
+        product: &str,
+        source: String,
+        commit: String,
+        inputs: BTreeMap<String, Digest>,
+        program: &Digest,
+    ) -> Self {
+        let whole = json!([product, source, commit, inputs, program]);
+        let id = Digest::of(whole.to_string().as_bytes());
+        Self {
+            id,
+            source,
+            commit,
+            inputs,
+        }
+    }
+
+    /// Whether its id is the one that follows for this program.
+    pub fn is_of(&self, product: &str, program: &Digest) -> bool {
+        let Self {
+            id,
+            source,
+            commit,
+            inputs,
+        } = self.clone();
+        Self::new(product, source, commit, inputs, program).id == id
+    }
+}
