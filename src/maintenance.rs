@@ -15,7 +15,6 @@ use tokio::time::{Instant, sleep};
 use crate::api::Done;
 use crate::api::cache::{Cached, Invalidate, Keep, path};
 use crate::api::cluster::Cluster;
-use crate::api::plan::NodeStatus;
 use crate::api::plans::ShownPlan;
 use crate::api::snapshots::{
     ProposeSnapshot, Snapshot, SnapshotProposed, SnapshotStatus, Snapshots,
@@ -160,6 +159,7 @@ impl MaintenanceService {
         let body = ProposeSnapshot {
             epoch: Some(target_epoch.0),
             digest: Some(state_digest),
+            databases: false,
         };
         let pending = self.snapshots().await?.pending;
         if pending >= self.config.snapshot.max_proposals {
@@ -290,13 +290,10 @@ impl MaintenanceService {
         let mut active_upgrades = Vec::new();
         for live in cluster.live_plans {
             let ShownPlan { plan, .. } = client.get(&format!("/plans/{live}")).await?;
-            let waits =
-                |status: &&NodeStatus| matches!(status, NodeStatus::Pending | NodeStatus::Staging);
-            let total_devices = plan.node_statuses.len();
-            let waiting = plan.node_statuses.values().filter(waits).count();
+            let (ready_count, total_devices) = (plan.ready_count(), plan.nodes.len());
             active_upgrades.push(ActiveUpgrade {
                 version: plan.version.unwrap_or_default(),
-                ready_count: total_devices - waiting,
+                ready_count,
                 total_devices,
                 threshold: total_devices,
             });

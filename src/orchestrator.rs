@@ -95,6 +95,7 @@ impl UpdateOrchestrator {
             nodes: Some(names),
             ttl: None,
             strategy: None,
+            irreversible: false,
         };
         let answer: PlanWritten =
             self.apart(|client| async move { client.post("/plan", &body).await })?;
@@ -110,6 +111,7 @@ impl UpdateOrchestrator {
         let body = Execute {
             plan_id: id.to_owned(),
             revision: None,
+            basis: None,
         };
         client.post::<PlanWritten>("/execute", &body).await?;
         completed(&client, id).await

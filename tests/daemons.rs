@@ -26,6 +26,8 @@ mod rolls;
 mod data;
 #[path = "daemons/endurance.rs"]
 mod endurance;
+#[path = "daemons/guarded.rs"]
+mod guarded;
 #[path = "daemons/hard_fork.rs"]
 mod hard_fork;
 #[path = "daemons/in_hand.rs"]

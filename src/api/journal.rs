@@ -12,6 +12,7 @@ use super::when::{rfc3339, wall_ms};
 use crate::base::digest::Digest;
 use crate::base::text::{described_as_text, serde_as_text};
 use crate::journal::fact::Fact;
+use crate::journal::family::Family;
 use crate::journal::record;
 
 /// Where a record stands: the index in the log, and the number within the entry. The same on every member.
@@ -49,6 +50,7 @@ pub struct Record {
     /// By its name, with its fields.
     #[schema(value_type = Object)]
     pub fact: Told,
+    pub family: Option<Family>,
     /// The same for people; null where it says little.
     #[serde(default)]
     pub told: Option<String>,
@@ -65,8 +67,8 @@ pub struct Told {
     pub fields: BTreeMap<String, Value>,
 }
 
-/// One of the server-sent events that tell a plan's journal as it is written: `id` is a record's place, `data` the
-/// record. The last one is the event `end`, with the plan's status.
+/// One of the server-sent events that tell the journal as it is written: `id` is a record's place, `data` the
+/// record. Of a plan's stream the last one is the event `end`, with the plan's status.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Event {
     pub id: Option<Place>,
@@ -178,6 +180,7 @@ impl From<&record::Record> for Record {
             actor: record.actor.clone(),
             reason: record.reason.clone(),
             fact: Told::from(&record.fact),
+            family: Family::of(&record.fact),
             told: record.fact.sentence(),
             chain: record.chain,
         }

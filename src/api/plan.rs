@@ -9,7 +9,7 @@ use super::when::rfc3339;
 use crate::base::address::without_secrets;
 use crate::base::digest::Digest;
 use crate::base::failure::Class;
-use crate::base::ids::{NodeName, PlanId};
+use crate::base::ids::{NodeName, PlanId, SnapshotId};
 use crate::machine::approvals;
 use crate::machine::commands::roll_back_plan;
 use crate::machine::state::State;
@@ -52,6 +52,15 @@ pub struct Plan {
     pub paused_from: Option<Direction>,
     pub quorum_lost: bool,
     pub cancelling: bool,
+    /// Each node's data are copied before its release starts.
+    #[serde(default)]
+    pub back_up_data: bool,
+    /// Null: there is none.
+    pub point_of_no_return: Option<NoReturn>,
+    /// The identity epoch in which it must begin.
+    pub epoch_fence: Option<u64>,
+    /// Taken before its first node.
+    pub snapshot: Option<SnapshotId>,
     pub rollback_in_ms: Option<u64>,
     pub turned_for: Option<Class>,
     /// Of a drain: until its node returns by itself.
@@ -126,6 +135,23 @@ pub enum Direction {
     Rollback,
 }
 
+/// The first restart with an irreversible release.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum NoReturn {
+    Ahead,
+    Passed,
+}
+
+impl NoReturn {
+    fn of(plan: &plan::Plan) -> Option<Self> {
+        match plan.past_no_return {
+            true => Some(Self::Passed),
+            false => plan.is_irreversible().then_some(Self::Ahead),
+        }
+    }
+}
+
 impl Plan {
     pub fn of(plan: &plan::Plan, state: &State) -> Self {
         let release = plan.release.as_ref();
@@ -144,6 +170,7 @@ impl Plan {
         let counts: Vec<_> = approvals::given(state, plan).collect();
         let approvals = plan.approvals.iter();
         let approvals = approvals.filter(|approval| !waits || counts.contains(approval));
+        let (approvals_needed, approvals_missing) = lacking(plan, state);
         Self {
             id: plan.id,
             version: release.map(|release| release.version.to_string()),
@@ -162,20 +189,18 @@ impl Plan {
             revision: plan.revision,
             creator: plan.creator.clone(),
             approved_by: approvals.map(|approval| approval.by.clone()).collect(),
-            approvals_needed: match plan.status == plan::Status::Pending {
-                true => approvals::needed_for(state, plan),
-                false => 0,
-            },
-            approvals_missing: match plan.status == plan::Status::Pending {
-                true => approvals::missing(state, plan),
-                false => Vec::new(),
-            },
+            approvals_needed,
+            approvals_missing,
             executed_at: plan.executed_wall_ms.and_then(rfc3339),
             ended_at: plan.ended_wall_ms.and_then(rfc3339),
             takes_back: plan.takes_back,
             paused_from,
             quorum_lost,
             cancelling: plan.cancelling,
+            back_up_data: plan.backs_up_data(),
+            point_of_no_return: NoReturn::of(plan),
+            epoch_fence: plan.epoch_fence,
+            snapshot: plan.snapshot,
             rollback_in_ms: plan.notice_until_run_ms.map(left),
             returns_in_ms: plan
                 .until
@@ -195,6 +220,16 @@ impl Plan {
 }
 
 impl Plan {
+    /// Nodes that have the release ready, or run it.
+    pub fn ready_count(&self) -> usize {
+        let waits =
+            |status: &NodeStatus| matches!(status, NodeStatus::Pending | NodeStatus::Staging);
+        self.node_statuses
+            .values()
+            .filter(|status| !waits(status))
+            .count()
+    }
+
     /// A drain has done what it is for; it goes on for as long as somebody works there.
     pub fn is_drained(&self) -> bool {
         let mut nodes = self.nodes.iter();
@@ -230,6 +265,17 @@ impl PlanNode {
             target: plan.target_of(name),
             rollback_target: progress.rollback_target.clone(),
         }
+    }
+}
+
+/// How many approvals a plan needs that waits, and whose in particular.
+fn lacking(plan: &plan::Plan, state: &State) -> (usize, Vec<String>) {
+    match plan.status == plan::Status::Pending {
+        true => (
+            approvals::needed_for(state, plan),
+            approvals::missing(state, plan),
+        ),
+        false => (0, Vec::new()),
     }
 }
 
@@ -280,6 +326,7 @@ fn next(plan: &plan::Plan, state: &State) -> Vec<String> {
     };
     verbs
         .iter()
+        .filter(|verb| !(plan.past_no_return && verb.contains("rollback")))
         .map(|verb| verb.replace("ID", &id.to_string()))
         .collect()
 }

@@ -44,6 +44,9 @@ pub struct CreatePlan {
     /// release says so itself.
     #[serde(default)]
     pub back_up_data: bool,
+    /// It changes the data for good: without a copy of them, nothing goes back once a node has started it.
+    #[serde(default)]
+    pub irreversible: bool,
     /// Absent: every node that is registered when the plan is executed.
     #[schema(value_type = Option<Vec<NodeName>>)]
     pub nodes: Option<Vec<String>>,
@@ -68,6 +71,9 @@ pub struct Execute {
     pub plan_id: String,
     /// The previewed or shown revision; refused when the plan was changed since.
     pub revision: Option<u64>,
+    /// Of a preview; refused when the nodes, or what they run, have changed since.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub basis: Option<Digest>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
@@ -162,6 +168,8 @@ pub struct Preview {
     pub archive_sha256: Option<Digest>,
     pub blocked: Vec<BlockedGate>,
     pub ready: bool,
+    /// What it rests on; `execute` takes it.
+    pub basis: Option<Digest>,
     pub refused: Option<Problem>,
 }
 
@@ -192,6 +200,7 @@ impl Preview {
             archive_sha256: release.and_then(|release| archive_at(&release.url)),
             ready: preview.blocked.is_empty() && refused.is_none() && is_had,
             blocked: preview.blocked,
+            basis: preview.basis,
             refused,
         }
     }

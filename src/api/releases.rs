@@ -66,6 +66,8 @@ pub struct Release {
     pub back_up_data: bool,
     /// It must never run beside an older version.
     pub hard_fork: bool,
+    /// It changes the data for good: without a copy of them, nothing goes back once a node has started it.
+    pub irreversible: bool,
     pub activation: Activation,
 }
 

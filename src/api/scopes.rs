@@ -29,6 +29,7 @@ pub struct Scopes {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Scope {
     pub name: NodeName,
+    pub kind: ScopeKind,
     pub nodes: BTreeSet<NodeName>,
     pub approvers: BTreeSet<String>,
     /// The versions that run there.
@@ -39,6 +40,22 @@ pub struct Scope {
     pub plan: Option<PlanId>,
     /// Why that goes back, or went back.
     pub failure: Option<Class>,
+    /// That update is a hard fork: what runs it must not meet what runs an older release.
+    pub partition_required: bool,
+}
+
+/// Follows from who approves there.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum ScopeKind {
+    /// One node, under the cluster's own rule.
+    Node,
+    /// A group, zone or tenant, under the cluster's own rule.
+    Context,
+    /// The nodes of one owner, who approves.
+    Authority,
+    /// Several participants, each of whom approves.
+    ManagedQuorum,
 }
 
 impl Scope {
@@ -56,6 +73,13 @@ impl Scope {
         let there = nodes.iter().filter_map(|name| state.nodes.get(name));
         Self {
             name: name.clone(),
+            kind: match (approvers.len(), nodes.len()) {
+                (0, 1) => ScopeKind::Node,
+                (0, _) => ScopeKind::Context,
+                (1, _) => ScopeKind::Authority,
+                _ => ScopeKind::ManagedQuorum,
+            },
+            partition_required: update.is_some_and(|plan| plan.strategy.hard_fork),
             nodes: nodes.clone(),
             approvers: approvers.clone(),
             versions: there

@@ -1,5 +1,7 @@
 //! Maintenance snapshots.
 
+use std::collections::BTreeMap;
+
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 use utoipa::ToSchema;
@@ -18,6 +20,9 @@ pub struct ProposeSnapshot {
     pub epoch: Option<u64>,
     /// What the records must be, as `records` said; absent: whatever they are.
     pub digest: Option<Digest>,
+    /// Every node's database makes a backup of its own first.
+    #[serde(default)]
+    pub databases: bool,
 }
 
 /// As the API's document has them, `int64`: what many languages' programs can read back.
@@ -72,6 +77,9 @@ pub struct Snapshot {
     pub differ: Vec<NodeName>,
     /// Nodes whose members have not said anything yet. They do when they are back.
     pub missing: Vec<NodeName>,
+    /// What each database that was asked calls its backup; null: it has made none yet.
+    #[serde(default)]
+    pub backups: BTreeMap<NodeName, Option<String>>,
     pub detail: Option<String>,
 }
 
@@ -123,6 +131,7 @@ impl Snapshot {
                 .cloned()
                 .collect(),
             differ,
+            backups: snapshot.backups.clone(),
             missing: missing.cloned().collect(),
             detail,
         }

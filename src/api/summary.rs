@@ -92,6 +92,9 @@ pub struct NewestUpdate {
     pub ended_ms_ago: Option<u64>,
     /// The nodes that `rollback` would take back now.
     pub back: Vec<NodeName>,
+    /// It changed the data for good, and `rollback` is refused.
+    #[serde(default)]
+    pub past_no_return: bool,
     /// About how long that would take.
     pub back_takes_ms: u64,
     /// Why whoever signed what ran before does not want it to run any more.
@@ -447,6 +450,7 @@ impl NewestUpdate {
         });
         Self {
             back_to_revoked: revoked.map(ToString::to_string),
+            past_no_return: plan.past_no_return,
             gives_up_writes_on: written.collect(),
             plan: plan.id,
             status: PlanStatus::from(&plan.status),

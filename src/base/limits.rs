@@ -36,6 +36,8 @@ pub const PENDING_EXPIRY: Millis = Millis::seconds(7 * 86_400);
 pub const FENCE_MAX: Millis = Millis(10_000);
 /// A snapshot is not worth waiting for longer: somebody proposes another.
 pub const SNAPSHOT_WAIT_MAX: Millis = Millis::seconds(300);
+/// For the databases' own backups: below a plan's usual `progress_deadline`, so that it pauses with the better reason.
+pub const DATABASE_BACKUP_MAX: Millis = Millis::seconds(20 * 60);
 /// Approvers need days to agree that an administrator must go. What she did before is nobody's objection.
 pub const OBJECTION_MAX: Millis = Millis::seconds(7 * 86_400);
 /// Without anybody's word, after so many identity epochs. It takes milliseconds, and lets old records go.
@@ -48,6 +50,8 @@ pub const ROLLBACK_WINDOW: Millis = Millis::seconds(7 * 86_400);
 pub const PLANS_KEPT: usize = 20;
 /// Of a busy week no more: hosts keep the binaries of far fewer.
 pub const RECENT_PLANS_KEPT: usize = 50;
+/// After so many plans a snapshot is taken by itself, so that memory stays flat where nobody takes any.
+pub const SNAPSHOT_EVERY_PLANS: u64 = 50;
 /// Beyond that the lowest floors become one for all keys: too much is fetched anew, and nothing old is served.
 pub const FLOORS_MAX: usize = 10_000;
 pub const CACHE_KEY_LENGTH_MAX: usize = 255;
@@ -70,3 +74,5 @@ pub const VOTERS_MAX: usize = 5;
 /// Values within values of a message, an entry or a row: ours are a dozen deep, and a thread's stack carries this many.
 pub const NESTING_MAX: usize = 64;
 pub const CLOCK_SKEW_MAX: Millis = Millis(10_000);
+/// A stop waits so long for a member that lags behind a cache invalidation: a third of what a host waits for its permit.
+pub const CACHE_BARRIER_MAX: Millis = Millis::seconds(10);

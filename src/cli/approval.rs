@@ -58,6 +58,12 @@ pub async fn approve(session: &Session, id: &str, key: &Path) -> Done {
         plan.creator
     );
     note!("  from {url}\n  sha256 {sha256}");
+    if plan.strategy.hard_fork {
+        note!("  a hard fork: nobody is served for a moment");
+    }
+    if plan.point_of_no_return.is_some() {
+        note!("  irreversible: once the first node restarts, there is no way back");
+    }
     if !plan.approved_by.is_empty() {
         note!("  approved by {}", plan.approved_by.join(" and "));
     }
@@ -88,6 +94,7 @@ fn release(plan: &Plan) -> Option<Release> {
         upgrades_from: None,
         back_up_data: false,
         hard_fork: false,
+        irreversible: false,
     })
 }
 

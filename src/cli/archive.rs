@@ -13,7 +13,7 @@ use super::say::{self, note};
 use super::{Session, confirm, journal, snapshot};
 use crate::api;
 use crate::api::records::{Records, Restore};
-use crate::api::snapshots::SnapshotStatus;
+use crate::api::snapshots::{ProposeSnapshot, SnapshotStatus};
 
 /// The member that is asked may have been away when the snapshot was taken.
 const TRIES: usize = 5;
@@ -64,7 +64,7 @@ async fn backup(session: &Session) -> Result<(), Failure> {
 /// The records as a majority of the members hold them.
 async fn proven(session: &Session) -> Result<Records, Failure> {
     for _ in 0..TRIES {
-        let taken = snapshot::take(session, None).await?;
+        let taken = snapshot::take(session, ProposeSnapshot::default()).await?;
         if taken.status == SnapshotStatus::Aborted {
             let why = taken.detail.unwrap_or_default();
             return Err(Failure::usage(format!("no snapshot could be taken: {why}")));

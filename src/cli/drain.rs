@@ -105,6 +105,7 @@ pub fn asked(node: &str, lasts: Millis, strategy: Value) -> CreatePlan {
         scope: None,
         ttl: Some(lasts.to_string()),
         strategy: Some(strategy),
+        irreversible: false,
     }
 }
 

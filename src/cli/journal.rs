@@ -22,6 +22,7 @@ use crate::base::duration::Millis;
 use crate::base::ids::{NodeName, PlanId};
 use crate::client::Error;
 use crate::http::journal::PruneJournal;
+use crate::journal::family::Family;
 
 /// As much as the API gives at once.
 const PAGE: usize = 1_000;
@@ -83,6 +84,9 @@ pub struct About {
     /// Only of this plan
     #[arg(long)]
     plan: Option<PlanId>,
+    /// Only facts of this family
+    #[arg(long)]
+    family: Option<Family>,
     /// Only of this node
     #[arg(long)]
     node: Option<NodeName>,
@@ -317,7 +321,8 @@ impl About {
         let plan = self.plan.map(|plan| ("plan", plan.to_string()));
         let node = self.node.as_ref().map(|node| ("node", node.to_string()));
         let by = self.by.as_ref().map(|name| ("by", name.to_string()));
-        [plan, node, by].into_iter().flatten().collect()
+        let family = self.family.map(|family| ("family", output::cell(&family)));
+        [plan, node, by, family].into_iter().flatten().collect()
     }
 }
 

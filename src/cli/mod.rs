@@ -30,6 +30,7 @@ pub mod records;
 mod release;
 mod restart;
 pub mod roll;
+pub mod rollback;
 mod scope;
 mod sign;
 mod snapshot;

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use clap::Subcommand;
+use clap::{Args, Subcommand};
 use serde::Serialize;
 use serde_json::{Map, Value};
 
@@ -12,11 +12,12 @@ use super::output::{self, Column, columns};
 use super::preview::preview;
 use super::roll::Release;
 use super::strategy::{DeadlineArgs, given};
-use super::{Done, Session, approval, confirm, roll, status, watch};
+use super::{Done, Session, approval, confirm, roll, rollback, status, watch};
 use crate::api::Nothing;
 use crate::api::cluster::Cluster;
 use crate::api::plan::{Direction, Plan, PlanNode, PlanStatus};
 use crate::api::plans::{EditPlan, Execute, PlanWritten, Plans, Resume, ShownPlan, Written};
+use crate::base::digest::Digest;
 use crate::base::ids::PlanId;
 
 #[derive(Debug, Subcommand)]
@@ -63,15 +64,7 @@ pub enum PlanVerb {
         key: PathBuf,
     },
     /// Run a plan that waits
-    Execute {
-        plan: String,
-        /// Refused when the plan was changed since this revision
-        #[arg(long)]
-        revision: Option<u64>,
-        /// Follow it to its end
-        #[arg(long)]
-        watch: bool,
-    },
+    Execute(ExecuteArgs),
     /// Follow a plan until it ends or needs somebody
     Watch { plan: String },
     /// What a plan waits for, and what would help
@@ -89,7 +82,7 @@ pub enum PlanVerb {
         #[command(flatten)]
         deadlines: DeadlineArgs,
     },
-    /// Have a plan go on although a gate is shut, one of: outsiders, previous_wave, window. Needs --reason
+    /// Have a plan go on although a gate is shut, one of: outsiders, previous_wave, window, snapshot. Needs --reason
     Override {
         plan: String,
         gate: String,
@@ -119,8 +112,33 @@ pub enum PlanVerb {
         #[arg(long)]
         detach: bool,
     },
+    /// Roll an update that ended half way to the nodes that are left, as it was asked for
+    Continue {
+        /// The newest where absent
+        plan: Option<String>,
+    },
+    /// Cancel a live plan, and roll another release in its place
+    Supersede {
+        plan: PlanId,
+        #[command(flatten)]
+        release: Box<Release>,
+    },
     /// Take back what a plan did: every node returns to what it ran before
     Rollback { plan: String },
+}
+
+#[derive(Debug, Args)]
+pub struct ExecuteArgs {
+    plan: String,
+    /// Refused when the plan was changed since this revision
+    #[arg(long)]
+    revision: Option<u64>,
+    /// Refused when the nodes, or what they run, have changed since the preview whose JSON has this `basis`
+    #[arg(long)]
+    basis: Option<Digest>,
+    /// Follow it to its end
+    #[arg(long)]
+    watch: bool,
 }
 
 const PLANS: &[Column<Plan>] = columns![Plan:
@@ -130,7 +148,7 @@ const PLAN: &[Column<Plan>] = columns![Plan:
     "plan" id, "kind" kind, "version" version, "status" status, "detail" detail,
     "paused from" paused_from, "takes back" takes_back, "url" binary_url, "sha256" sha256,
     "revision" revision, "created" created_at, "by" creator, "approved by" approved_by,
-    "ended" ended_at, "mixed" mixed,
+    "ended" ended_at, "mixed" mixed, "point of no return" point_of_no_return, "snapshot" snapshot,
     "next" next,
 ];
 const PLAN_NODES: &[Column<PlanNode>] = columns![PlanNode:
@@ -159,22 +177,7 @@ pub async fn run(session: &Session, Verbs::Plan(verb): Verbs) -> Done {
             Ok(Exit::Reached)
         }
         PlanVerb::Approve { plan, key } => approval::approve(session, &plan, &key).await,
-        PlanVerb::Execute {
-            plan,
-            revision,
-            watch: follow,
-        } => {
-            let body = Execute {
-                plan_id: plan,
-                revision,
-            };
-            let answer = session.client.post("/execute", &body).await?;
-            if follow {
-                return watch::watch(session, &body.plan_id, PlanStatus::Completed).await;
-            }
-            print_written(session, &answer);
-            Ok(Exit::Reached)
-        }
+        PlanVerb::Execute(args) => execute(session, args).await,
         PlanVerb::Watch { plan } => watch::watch(session, &plan, PlanStatus::Completed).await,
         PlanVerb::Explain { plan } => status::explain(session, Some(plan)).await,
         PlanVerb::Pause { plan } => {
@@ -205,8 +208,24 @@ pub async fn run(session: &Session, Verbs::Plan(verb): Verbs) -> Done {
             let path = format!("/plans/{plan}/cancel");
             watch::act(session, &path, &Nothing {}, |_| PlanStatus::Cancelled).await
         }
-        PlanVerb::Rollback { plan } => roll::rollback(session, Some(plan)).await,
+        PlanVerb::Continue { plan } => roll::go_on(session, &meant(session, plan).await?).await,
+        PlanVerb::Supersede { plan, release } => roll::supersede(session, plan, *release).await,
+        PlanVerb::Rollback { plan } => rollback::rollback(session, Some(plan)).await,
     }
+}
+
+async fn execute(session: &Session, args: ExecuteArgs) -> Done {
+    let body = Execute {
+        plan_id: args.plan,
+        revision: args.revision,
+        basis: args.basis,
+    };
+    let answer = session.client.post("/execute", &body).await?;
+    if args.watch {
+        return watch::watch(session, &body.plan_id, PlanStatus::Completed).await;
+    }
+    print_written(session, &answer);
+    Ok(Exit::Reached)
 }
 
 async fn edit(session: &Session, plan: Option<String>, deadlines: Value) -> Done {

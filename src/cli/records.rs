@@ -113,6 +113,7 @@ mod tests {
             fact: serde_json::from_value(fact).unwrap(),
             told: None,
             chain: Digest::of(b""),
+            family: None,
         }
     }
 

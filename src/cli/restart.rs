@@ -37,6 +37,7 @@ pub async fn restart(session: &Session, args: RestartArgs) -> Done {
         scope: args.scope,
         ttl: None,
         strategy: Some(given(&args.strategy)),
+        irreversible: false,
     };
     carry_out(session, body, args.detach, previewed).await
 }

@@ -1,36 +1,30 @@
-//! The two verbs of an ordinary day: roll a release out, and roll it back.
+//! The verbs of an ordinary day, and `roll`: preview, ask, create, execute, watch.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use tokio::time::{Instant, sleep};
 
 use super::args::Format;
 use super::exit::{Exit, Failure};
 use super::output;
 use super::restart::{RestartArgs, restart};
+use super::rollback::rollback;
 use super::say::note;
 use super::status::{WIDTH, wrapped};
 use super::strategy::{ReleaseStrategyArgs, given};
 use super::{Done, Session, approval, confirm, plan, sent, watch};
 use crate::api::Nothing;
 use crate::api::plan::PlanStatus;
-use crate::api::plans::{CreatePlan, Execute, PlanWritten, Preview, RollBack, ShownPlan, Written};
-use crate::api::summary::{NewestUpdate, Summary, Verdict};
+use crate::api::plans::{CreatePlan, Execute, PlanWritten, Preview, ShownPlan, Written};
+use crate::api::summary::{Summary, Verdict};
 use crate::base::duration::told;
-use crate::base::ids::NodeName;
+use crate::base::ids::{NodeName, PlanId};
 use crate::client::Error;
 use crate::control::service::PreviewNode;
-use crate::decision::waiting::{Wait, WaitKind};
 use crate::plans::gates::Gate;
 use crate::plans::spec::Kind;
 use crate::plans::version;
-
-/// How long the way back waits for a host that still works on its node.
-const BUSY_MAX: Duration = Duration::from_secs(300);
-const AGAIN: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Subcommand)]
 pub enum Verbs {
@@ -62,6 +56,9 @@ pub struct Release {
     /// It changes the form of the data: each node's are copied before, and go back with the program
     #[arg(long)]
     back_up_data: bool,
+    /// It changes the data for good, and they are not copied: once the first node restarts, nothing goes back
+    #[arg(long, conflicts_with = "back_up_data")]
+    irreversible: bool,
     /// Nodes; all where absent
     #[arg(long, value_delimiter = ',')]
     nodes: Option<Vec<String>>,
@@ -101,6 +98,7 @@ impl Release {
             sha256,
             archive_sha256,
             back_up_data: self.back_up_data,
+            irreversible: self.irreversible,
             nodes: self.nodes,
             scope: self.scope,
             ttl: None,
@@ -120,23 +118,69 @@ pub(super) async fn run(session: &Session, verbs: Verbs) -> Done {
 async fn roll(session: &Session, args: RollArgs) -> Done {
     let body = args.release.asked(session).await?;
     if args.instead {
-        make_way(session).await?;
+        make_way(session, None, &body).await?;
     }
+    update(session, body, args.detach).await
+}
+
+/// `roll --instead`, of this plan.
+pub(super) async fn supersede(session: &Session, plan: PlanId, release: Release) -> Done {
+    let body = release.asked(session).await?;
+    make_way(session, Some(plan), &body).await?;
+    update(session, body, false).await
+}
+
+/// An update that has ended is rolled again as it was asked for. Nodes that run its release are left alone.
+pub(super) async fn go_on(session: &Session, id: &str) -> Done {
+    let ShownPlan { plan, .. } = session.client.get(&format!("/plans/{id}")).await?;
+    if plan.kind != Kind::Update || plan.ended_at.is_none() {
+        return Err(Failure::usage(format!(
+            "{id} is no update that has ended; a paused plan goes on with `aegis-updates plan resume`"
+        )));
+    }
+    let nodes = plan
+        .asked_nodes
+        .map(|names| names.iter().map(ToString::to_string).collect());
+    let body = CreatePlan {
+        kind: Kind::Update,
+        version: plan.version,
+        // A query is not shown; the cluster finds the whole URL by the version.
+        binary_url: plan.binary_url.filter(|url| !url.contains('?')),
+        sha256: plan.sha256.map(|sha256| sha256.to_string()),
+        archive_sha256: None,
+        back_up_data: plan.back_up_data,
+        irreversible: plan.point_of_no_return.is_some(),
+        nodes,
+        scope: None,
+        ttl: None,
+        strategy: Some(given(&plan.strategy)),
+    };
+    update(session, body, false).await
+}
+
+async fn update(session: &Session, body: CreatePlan, detach: bool) -> Done {
     let version = body.version.clone().unwrap_or_default();
     let version = version.trim_start_matches(['v', 'V']);
-    carry_out(session, body, args.detach, |preview| {
-        previewed(preview, version)
-    })
-    .await
+    carry_out(session, body, detach, |preview| previewed(preview, version)).await
 }
 
 /// What runs now ends, and every node in hand is put back or finished.
-async fn make_way(session: &Session) -> Result<(), Failure> {
+async fn make_way(
+    session: &Session,
+    named: Option<PlanId>,
+    body: &CreatePlan,
+) -> Result<(), Failure> {
     let summary: Summary = session.client.get("/summary").await?;
     let Some(running) = summary.progress else {
         return Ok(());
     };
-    let id = running.plan;
+    if named.is_none() && !summary.beside.is_empty() {
+        let what = "several plans are live, say which: `aegis-updates plan supersede PLAN VERSION`";
+        return Err(Failure::usage(what));
+    }
+    let id = named.unwrap_or(running.plan);
+    // A mistyped version is found out before anything is cancelled.
+    let _: Preview = session.client.preview("/plans/preview", body).await?;
     if summary.verdict == Verdict::Maintenance {
         let what = format!(
             "somebody works on a host ({}); once that is done: `aegis-updates node undrain NODE`",
@@ -171,7 +215,15 @@ pub(super) async fn carry_out(
     body.archive_sha256 = preview.archive_sha256.map(|sha256| sha256.to_string());
     let created: PlanWritten = session.client.post("/plan", &body).await?;
     let id = created.plan.id().to_string();
-    let begun = begin(session, &id, &created.plan, detach).await;
+    let execute = Execute {
+        plan_id: id.clone(),
+        revision: match &created.plan {
+            Written::Whole(plan) => Some(plan.revision),
+            Written::Named { .. } => None,
+        },
+        basis: preview.basis,
+    };
+    let begun = begin(session, &execute, detach).await;
     if let Ok(false) = begun {
         return Ok(Exit::NeedsOperator);
     }
@@ -295,16 +347,11 @@ pub(super) fn problems(preview: &Preview) -> Vec<String> {
 }
 
 /// Executes it, as soon as others approved it where that is asked for. `false`: it still waits for that.
-async fn begin(
-    session: &Session,
-    id: &str,
-    created: &Written,
-    detach: bool,
-) -> Result<bool, Failure> {
+async fn begin(session: &Session, body: &Execute, detach: bool) -> Result<bool, Failure> {
     loop {
-        match execute(session, id, created).await {
+        match execute(session, body).await {
             Err(Failure::Client(Error::Refused(refused))) if refused.is_not_approved() => {
-                if !approval::awaited(session, id, &refused, detach).await? {
+                if !approval::awaited(session, &body.plan_id, &refused, detach).await? {
                     return Ok(false);
                 }
             }
@@ -314,176 +361,14 @@ async fn begin(
 }
 
 /// Under a key of its own: the flag's belongs to the creation.
-async fn execute(session: &Session, id: &str, created: &Written) -> Result<(), Failure> {
-    let body = Execute {
-        plan_id: id.to_owned(),
-        revision: match created {
-            Written::Whole(plan) => Some(plan.revision),
-            Written::Named { .. } => None,
-        },
-    };
+async fn execute(session: &Session, body: &Execute) -> Result<(), Failure> {
     let key = session.globals.idempotency_key.as_ref();
     let key = key.map(|key| format!("{key}-execute"));
     let client = &session.client;
     client
-        .post_keyed::<PlanWritten>("/execute", &body, key)
+        .post_keyed::<PlanWritten>("/execute", body, key)
         .await?;
     Ok(())
-}
-
-/// Of a named plan, else of the newest update. Typed again it shows the way back that runs.
-pub(super) async fn rollback(session: &Session, named: Option<String>) -> Done {
-    let summary: Summary = session.client.get("/summary").await?;
-    let is_meant = |update: &&NewestUpdate| {
-        let named = named.as_ref();
-        named.is_none_or(|named| *named == update.plan.to_string())
-    };
-    let meant = summary.newest_update.as_ref().filter(is_meant);
-    one_is_meant(&summary, meant.filter(|_| named.is_none()))?;
-    let id = match (meant, named.as_ref()) {
-        (None, Some(id)) => {
-            let ShownPlan { plan, .. } = session.client.get(&format!("/plans/{id}")).await?;
-            if let Some(left) = plan.takes_back {
-                let what = format!(
-                    "{id} took {left} back: to go forward again, `aegis-updates roll VERSION`"
-                );
-                return Err(Failure::usage(what));
-            }
-            let what = plan.version.as_ref();
-            let what =
-                what.map_or_else(String::new, |version| format!(", which brought {version}"));
-            confirm::agree(session, &format!("Take back what plan {id} did{what}?"))?;
-            id.clone()
-        }
-        (None, None) => return Err(Failure::usage("no update has changed a node yet")),
-        (Some(update), _) => {
-            let question = way_back(&summary, update);
-            if let Some(taking) = summary.way_back() {
-                note!("{question}");
-                if summary
-                    .progress
-                    .is_none_or(|progress| progress.plan != taking)
-                {
-                    return Ok(Exit::Reached);
-                }
-                return watch::watch(session, &taking.to_string(), PlanStatus::RolledBack).await;
-            }
-            confirm::agree(session, &question)?;
-            update.plan.to_string()
-        }
-    };
-    let path = format!("/plans/{id}/rollback");
-    let until = Instant::now() + BUSY_MAX;
-    let (mut told, mut again) = (String::new(), false);
-    loop {
-        // Of a final plan another one, which does it, is answered.
-        let back = |_: &_| PlanStatus::RolledBack;
-        let done = watch::act(session, &path, &RollBack::default(), back).await;
-        // The way back of a live plan leaves out a node that was skipped before. Once the plan has ended, it is taken too.
-        if matches!(done, Ok(Exit::PlanFailed)) && !again && is_left(session, &id).await {
-            note!("not every node is back yet: the others follow");
-            again = true;
-            continue;
-        }
-        let why = match &done {
-            Err(Failure::Client(Error::Refused(refused))) if refused.is_not_ready() => {
-                refused.body.error.clone()
-            }
-            _ => return done,
-        };
-        if Instant::now() >= until {
-            return done;
-        }
-        if why != told {
-            note!("{why}; the way back begins as soon as that has changed");
-            told = why;
-        }
-        sleep(AGAIN).await;
-    }
-}
-
-/// While something else is rolled than the newest update, nobody can guess what is to go back.
-fn one_is_meant(summary: &Summary, update: Option<&NewestUpdate>) -> Result<(), Failure> {
-    let Some(update) = update else {
-        return Ok(());
-    };
-    let live = summary.progress.iter().map(|progress| &progress.plan);
-    let mut others = live
-        .chain(&summary.beside)
-        .filter(|live| **live != update.plan && Some(**live) != update.taken_back_by);
-    match others.next() {
-        None => Ok(()),
-        Some(other) => Err(Failure::usage(format!(
-            "{other} is live, too. Say what is to be taken back: `aegis-updates rollback {other}`, or `aegis-updates \
-             rollback {}`, which brought {}",
-            update.plan, update.to
-        ))),
-    }
-}
-
-/// Some node still runs what this update brought.
-async fn is_left(session: &Session, id: &str) -> bool {
-    let summary: Result<Summary, _> = session.client.get("/summary").await;
-    let update = summary.ok().and_then(|summary| summary.newest_update);
-    update.is_some_and(|update| update.plan.to_string() == id && !update.back.is_empty())
-}
-
-/// What `rollback` asks; or, of an update that was taken back already, that there is nothing to ask.
-pub fn way_back(summary: &Summary, update: &NewestUpdate) -> String {
-    let (to, from) = (&update.to, &update.from);
-    let at_work = summary.progress.map(|progress| progress.plan);
-    match summary.way_back() {
-        Some(taking) if at_work == Some(taking) => {
-            return format!("{to} is being taken back already, by {taking}");
-        }
-        Some(taking) => {
-            return format!(
-                "{to} was taken back already, by {taking}; for an earlier update name its plan: `aegis-updates plan list`"
-            );
-        }
-        None => {}
-    }
-    if update.back.is_empty() {
-        return format!("Take back {to} ({}), which no node runs yet?", update.plan);
-    }
-    let nodes: Vec<&str> = update.back.iter().map(NodeName::as_str).collect();
-    let (nodes, takes) = (nodes.join(", "), told(update.back_takes_ms));
-    // Going back is the answer to what is wrong with the cluster as a whole.
-    let is_of_node = |wait: &Wait| {
-        let mut nodes = summary.nodes.iter();
-        nodes.any(|node| wait.subject.as_deref() == Some(node.node.as_str()))
-    };
-    let pressing = summary.waits.iter();
-    let pressing = pressing.filter(|wait| wait.kind == WaitKind::NeedsPerson && is_of_node(wait));
-    let mut cautions: Vec<String> = pressing.map(|wait| wait.detail.clone()).collect();
-    if !update.gives_up_writes_on.is_empty() {
-        let nodes: Vec<&str> = update
-            .gives_up_writes_on
-            .iter()
-            .map(NodeName::as_str)
-            .collect();
-        cautions.push(format!(
-            "{to} changed the form of the data: what clients wrote on {} since the update is given up",
-            nodes.join(", ")
-        ));
-    }
-    if let Some(why) = &update.back_to_revoked {
-        cautions.push(format!("{from}: {why}"));
-    }
-    if summary.verdict == Verdict::Starting {
-        cautions.push(summary.headline.clone());
-    }
-    let stay = summary
-        .nodes
-        .iter()
-        .filter(|node| node.version.as_ref() == Some(to) && !update.back.contains(&node.node));
-    let stay: Vec<&str> = stay.map(|node| node.node.as_str()).collect();
-    if !stay.is_empty() && !nodes.is_empty() {
-        let stay = stay.join(", ");
-        cautions.push(format!("{stay} got {to} by another update, and keeps it"));
-    }
-    let question = format!("Go back from {to} to {from} on {nodes}? It takes about {takes}.");
-    with_cautions(question, &cautions)
 }
 
 pub(super) fn with_cautions(text: String, cautions: &[String]) -> String {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use clap::Subcommand;
 
-use super::exit::Exit;
+use super::exit::{Exit, Failure};
 use super::output::{self, Column, columns};
 use super::say::note;
 use super::{Done, Session};
@@ -23,6 +23,8 @@ pub enum Verbs {
 pub enum ScopeVerb {
     /// All of them, with what runs there
     List,
+    /// One of them, and how its newest update stands
+    Show { name: NodeName },
     /// Say which nodes belong together; `roll VERSION --scope NAME` rolls them alone
     Set {
         name: NodeName,
@@ -39,6 +41,10 @@ pub enum ScopeVerb {
 const SCOPES: &[Column<Scope>] = columns![Scope:
     "SCOPE" name, "NODES" nodes, "RUNS" versions, "NOW" transition, "APPROVED BY" approvers,
 ];
+const SCOPE: &[Column<Scope>] = columns![Scope:
+    "scope" name, "kind" kind, "nodes" nodes, "approved by" approvers, "runs" versions, "newest update" plan,
+    "residency" residency, "transition" transition, "failure" failure, "partition required" partition_required,
+];
 
 pub async fn run(session: &Session, Verbs::Scope(verb): Verbs) -> Done {
     let client = &session.client;
@@ -46,6 +52,21 @@ pub async fn run(session: &Session, Verbs::Scope(verb): Verbs) -> Done {
         ScopeVerb::List => {
             let answer: Scopes = client.get("/scopes").await?;
             output::rows(session.globals.output, &answer, &answer.scopes, SCOPES);
+            output::note_age(answer.stale_ms);
+        }
+        ScopeVerb::Show { name } => {
+            let answer: Scopes = client.get("/scopes").await?;
+            let unknown = || {
+                Failure::usage(format!(
+                    "{name} is no scope: `aegis-updates scope list` shows them"
+                ))
+            };
+            let scope = answer
+                .scopes
+                .iter()
+                .find(|scope| scope.name == name)
+                .ok_or_else(unknown)?;
+            output::fields(session.globals.output, scope, scope, SCOPE);
             output::note_age(answer.stale_ms);
         }
         ScopeVerb::Set {

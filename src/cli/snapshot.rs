@@ -1,5 +1,6 @@
 //! Maintenance snapshots: what the cluster's records were, proven by a majority of the members.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::Subcommand;
@@ -14,7 +15,7 @@ use crate::api;
 use crate::api::snapshots::{
     ProposeSnapshot, Snapshot, SnapshotProposed, SnapshotStatus, Snapshots,
 };
-use crate::base::ids::SnapshotId;
+use crate::base::ids::{NodeName, SnapshotId};
 
 /// Members answer within milliseconds.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -33,6 +34,9 @@ pub enum SnapshotVerb {
         /// Which epoch ends with it; the next where absent
         #[arg(long)]
         epoch: Option<u64>,
+        /// Every node's database makes a backup of its own first
+        #[arg(long)]
+        databases: bool,
     },
     /// All that were taken or given up, newest first
     List,
@@ -48,14 +52,23 @@ const SNAPSHOTS: &[Column<Snapshot>] = columns![Snapshot:
 ];
 const SNAPSHOT: &[Column<Snapshot>] = columns![Snapshot:
     "snapshot" id, "epoch" epoch, "status" status, "same records" members, "other records" differ,
-    "not heard yet" missing, "digest" digest, "journal" chain, "detail" detail,
+    "not heard yet" missing, "digest" digest, "journal" chain, "backups" backups as backups,
+    "detail" detail,
 ];
 
 pub async fn run(session: &Session, Verbs::Snapshot(verb): Verbs) -> Done {
     let (client, format) = (&session.client, session.globals.output);
     match verb {
-        SnapshotVerb::Propose { epoch } => {
-            let taken = take(session, epoch).await?;
+        SnapshotVerb::Propose { epoch, databases } => {
+            let taken = take(
+                session,
+                ProposeSnapshot {
+                    epoch,
+                    databases,
+                    digest: None,
+                },
+            )
+            .await?;
             output::fields(format, &taken, &taken, SNAPSHOT);
             if taken.status == SnapshotStatus::Aborted {
                 return Ok(Exit::Refused);
@@ -88,16 +101,27 @@ pub async fn run(session: &Session, Verbs::Snapshot(verb): Verbs) -> Done {
     Ok(Exit::Reached)
 }
 
+fn backups(backups: &BTreeMap<NodeName, Option<String>>) -> String {
+    let lines = backups
+        .iter()
+        .map(|(node, backup)| format!("{node}: {}", output::cell(backup)));
+    output::cell(&lines.reduce(|all, line| all + "\n" + &line))
+}
+
 /// Waits for its end.
-pub(super) async fn take(session: &Session, epoch: Option<u64>) -> Result<Snapshot, Failure> {
-    let body = ProposeSnapshot {
-        epoch,
-        digest: None,
-    };
+pub(super) async fn take(session: &Session, body: ProposeSnapshot) -> Result<Snapshot, Failure> {
     let answer: SnapshotProposed = session.client.post("/snapshots", &body).await?;
     let proposed = answer.snapshot;
     if proposed.status == SnapshotStatus::Waiting {
-        note!("{} waits until no node is out of service", proposed.id);
+        let first = if body.databases {
+            "each database has made its backup, and "
+        } else {
+            ""
+        };
+        note!(
+            "{} waits until {first}no node is out of service",
+            proposed.id
+        );
     }
     ended(session, proposed).await
 }

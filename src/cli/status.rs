@@ -196,6 +196,7 @@ fn newest(update: &NewestUpdate, is_quiet: bool) -> Vec<String> {
     let NewestUpdate { from, to, by, .. } = update;
     let ago = format!("{} ago", told(ended_ms_ago));
     let came = match (&update.status, update.taken_back_by) {
+        _ if update.past_no_return => format!("{from} → {to}, {ago}, by {by}; it is irreversible"),
         (PlanStatus::RolledBack, _) => {
             let why = update.detail.as_deref().map(|why| format!(": {why}"));
             format!("{to} was taken back {ago}{}", why.unwrap_or_default())

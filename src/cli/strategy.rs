@@ -49,6 +49,9 @@ pub struct StrategyArgs {
     /// Also where a restart brings what no rollback undoes: other arguments, or a file that was changed by hand
     #[arg(long)]
     allow_drift: bool,
+    /// Each database makes a backup of its own before the first node is taken
+    #[arg(long)]
+    snapshot: bool,
     /// Run this program of each host, by the name that it has in its configuration; may be given several times
     #[arg(long = "hook", value_name = "NAME", hide = true)]
     hooks: Vec<NodeName>,

@@ -11,6 +11,7 @@ use super::{Done, Session, plan, status, watch};
 use crate::api::cluster::Cluster;
 use crate::api::nodes::{Node, NodeVersion, Nodes, Versions};
 use crate::api::plan::{Plan, PlanStatus};
+use crate::api::plans::Plans;
 
 #[derive(Debug, Subcommand)]
 pub enum Verbs {
@@ -32,6 +33,15 @@ pub enum Verbs {
     },
     /// The version of every node, and of this program
     Version,
+    /// Updates that are under way
+    #[command(subcommand)]
+    Upgrade(UpgradeVerb),
+}
+
+#[derive(Debug, Subcommand)]
+pub enum UpgradeVerb {
+    /// How many nodes have each release ready, and how many must before the first is taken
+    Status,
 }
 
 const CLUSTER: &[Column<Cluster>] = columns![Cluster:
@@ -66,6 +76,7 @@ pub async fn run(session: &Session, verbs: Verbs) -> Done {
                 _ => watch::watch(session, &id, PlanStatus::Completed).await,
             }
         }
+        Verbs::Upgrade(UpgradeVerb::Status) => upgrades(session).await,
         Verbs::Version => version(session).await,
     }
 }
@@ -93,6 +104,31 @@ async fn all(session: &Session) -> Done {
         plan::print(session, &whole, plan);
     }
     output::note_age(cluster.stale_ms);
+    Ok(Exit::Reached)
+}
+
+async fn upgrades(session: &Session) -> Done {
+    let mut answer: Plans = session.client.get("/plans").await?;
+    answer.plans.retain(|plan| {
+        plan.version.is_some() && plan.executed_at.is_some() && plan.ended_at.is_none()
+    });
+    match session.globals.output {
+        Format::Table if answer.plans.is_empty() => note!("no update is under way"),
+        Format::Table => {
+            for plan in &answer.plans {
+                let (version, ready, all) = (
+                    output::cell(&plan.version),
+                    plan.ready_count(),
+                    plan.nodes.len(),
+                );
+                output::line(&format!(
+                    "Upgrade: version {version}\n  Ready devices: {ready}/{all}\n  Threshold: {all}"
+                ));
+            }
+        }
+        format => output::document(format, &answer),
+    }
+    output::note_age(answer.stale_ms);
     Ok(Exit::Reached)
 }
 

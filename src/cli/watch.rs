@@ -214,7 +214,8 @@ pub fn receipt(plan: &Plan, summary: Option<&Summary>) -> Vec<String> {
             "Out of the balancer: {most} at a time, {longest} at the longest."
         ));
     }
-    if plan.status == PlanStatus::Completed && plan.kind == Kind::Update && cost.away_most > 0 {
+    let can_be_undone = plan.kind == Kind::Update && plan.point_of_no_return.is_none();
+    if plan.status == PlanStatus::Completed && can_be_undone && cost.away_most > 0 {
         lines.push(format!("To undo it:  aegis-updates rollback {id}"));
     }
     let is_well = |summary: &Summary| is_done && summary.verdict == Verdict::Ok;

@@ -123,6 +123,8 @@ pub struct Http {
     pub safe_to_stop: Option<Endpoint>,
     /// Has the database keep its clients' sessions for the process after it, for `--in-flight delegate`.
     pub delegate: Option<Endpoint>,
+    /// Has it make a backup, for `--snapshot`; it answers when that is complete.
+    pub backup: Option<Endpoint>,
     /// Arguments with which a new binary shows that it runs on this host.
     #[serde(default = "default_probe")]
     pub probe_arguments: Vec<String>,
@@ -176,6 +178,7 @@ impl Database {
             &mut http.flush,
             &mut http.safe_to_stop,
             &mut http.delegate,
+            &mut http.backup,
         ];
         for endpoint in optional.into_iter().flatten().chain([&mut http.health]) {
             endpoint.url = without_secrets(&endpoint.url);

@@ -48,6 +48,7 @@ struct Known {
     supports: Option<version::Supported>,
     /// As well.
     replaced: Option<Step>,
+    applied: Option<u64>,
     unhealthy_since: Option<Instant>,
     probed: Option<(Instant, bool)>,
     served: Option<Instant>,
@@ -89,12 +90,12 @@ impl Evidence {
         self.arrived.notify_one();
     }
 
-    /// How far that host has followed a replacement of the cluster's CA, as it said with its newest sample.
-    pub fn replaced(&self, term: u64, node: &NodeName, step: Option<Step>) {
+    /// How far that host has followed the log and a replacement of the cluster's CA, as it said with its newest sample.
+    pub fn followed(&self, term: u64, node: &NodeName, applied: Option<u64>, step: Option<Step>) {
         let mut listening = self.lock();
         let listening = listening.as_mut().filter(|known| known.term == term);
         if let Some(known) = listening.and_then(|listening| listening.hosts.get_mut(node)) {
-            known.replaced = step;
+            (known.applied, known.replaced) = (applied, step);
         }
     }
 
@@ -226,6 +227,7 @@ impl Listening {
                 .map(|(_, serves)| serves),
             served_ago: known.served.map(|at| Millis(millis(since(at)))),
             replaced: known.replaced,
+            applied: known.applied,
         }
     }
 }

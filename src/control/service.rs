@@ -210,6 +210,8 @@ pub struct Preview {
     pub blocked: Vec<BlockedGate>,
     /// What creation or execution would answer now.
     pub refused: Option<Refusal>,
+    /// What it rests on; an older leader does not say.
+    pub basis: Option<Digest>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

@@ -1,4 +1,5 @@
-//! Tells the cluster, for each snapshot, the digest that this member found of the records when the fence went up.
+//! This member's part in each snapshot: its database's backup where that is asked for, and the digest that it found of the
+//! records when the fence went up.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,7 +9,8 @@ use tokio::time::sleep;
 
 use super::member_service::MemberService;
 use super::service::{Service as _, WriteError};
-use crate::machine::commands::{ApproveSnapshot, Command};
+use crate::agent::adapter::Adapter;
+use crate::machine::commands::{ApproveSnapshot, Command, NoteBackup};
 use crate::machine::state::State;
 
 /// Between two tries, while nobody leads or the leader is frozen.
@@ -34,11 +36,63 @@ pub async fn approve(service: Arc<MemberService>, mut stop: watch::Receiver<bool
             node: node.clone(),
             found: digest,
         });
-        while !*stop.borrow() && !needs_nothing(&replica.state()) {
-            match replica.submit(replica.own(command.clone())).await {
-                Ok(_) | Err(WriteError::Refused(_)) => break,
-                Err(_) => sleep(AGAIN).await,
+        tell(&service, command, needs_nothing, &stop).await;
+    }
+}
+
+/// A daemon that ends in the middle has its database make another one.
+pub async fn back_up(
+    service: Arc<MemberService>,
+    adapter: Arc<Adapter>,
+    mut stop: watch::Receiver<bool>,
+) {
+    let (replica, node) = (service.replica(), service.identity().node);
+    let mut applied = service.applied();
+    let mut done = None;
+    let due = |state: &State| {
+        let mut open = state.snapshots.open();
+        open.find(|known| known.awaits_backup_of(&node))
+            .map(|known| known.id)
+    };
+    loop {
+        let Some(snapshot) = due(&replica.state()).filter(|id| Some(*id) != done) else {
+            tokio::select! {
+                _ = stop.changed() => return,
+                changed = applied.changed() => if changed.is_err() { return },
             }
+            continue;
+        };
+        let made = tokio::select! {
+            _ = stop.changed() => return,
+            made = adapter.back_up() => made.map_err(|error| error.to_string()),
+        };
+        let note = NoteBackup {
+            snapshot,
+            node: node.clone(),
+            made,
+        };
+        tell(
+            &service,
+            note.into(),
+            |state| due(state) != Some(snapshot),
+            &stop,
+        )
+        .await;
+        done = Some(snapshot);
+    }
+}
+
+async fn tell(
+    service: &MemberService,
+    command: Command,
+    needs_nothing: impl Fn(&State) -> bool,
+    stop: &watch::Receiver<bool>,
+) {
+    let replica = service.replica();
+    while !*stop.borrow() && !needs_nothing(&replica.state()) {
+        match replica.submit(replica.own(command.clone())).await {
+            Ok(_) | Err(WriteError::Refused(_)) => break,
+            Err(_) => sleep(AGAIN).await,
         }
     }
 }

@@ -81,6 +81,7 @@ pub fn adapter(config: &Config) -> Result<Arc<Adapter>, Error> {
                 flush: configured.flush.as_ref().map(endpoint),
                 safe_to_stop: configured.safe_to_stop.as_ref().map(endpoint),
                 delegate: configured.delegate.as_ref().map(endpoint),
+                backup: configured.backup.as_ref().map(endpoint),
                 probe_arguments: configured.probe_arguments.clone(),
                 timeout: database.timeout.as_duration(),
             };

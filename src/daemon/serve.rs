@@ -303,7 +303,7 @@ fn run_control(
     work.spawn(reconciler::probe_silent(
         replica.clone(),
         evidence.clone(),
-        local_host::probe(adapter),
+        local_host::probe(adapter.clone()),
         stopped.clone(),
     ));
     let look_every = config.origins.look_every.unwrap_or(LOOK_EVERY);
@@ -314,6 +314,11 @@ fn run_control(
     ));
     work.spawn(snapshots::approve(
         began.member_service.clone(),
+        stopped.clone(),
+    ));
+    work.spawn(snapshots::back_up(
+        began.member_service.clone(),
+        adapter,
         stopped.clone(),
     ));
     work.spawn(notifier::run(

@@ -18,10 +18,12 @@ use crate::fleet::view::{ClusterView, Host, Sample};
 use crate::machine::approvals;
 use crate::machine::commands::{leave_revoked, roll_newest};
 use crate::machine::held;
+use crate::machine::no_return;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::State;
 use crate::plans::gates::Gate;
 use crate::plans::plan::{Plan, Status};
+use crate::plans::spec::Release;
 use crate::plans::version;
 use crate::releases::quarantine::Quarantine;
 use crate::snapshots;
@@ -54,8 +56,25 @@ pub fn explain(state: &State, view: &ClusterView) -> Vec<Wait> {
             .map(|held| waiting::held(&held.detail)),
     );
     waits.extend(two_nodes(state));
+    no_way_back(state, &mut waits);
     waits.sort_by_key(|wait| wait.kind);
     waits
+}
+
+/// While an irreversible release is rolled that is said, and no way back is offered that would be refused.
+fn no_way_back(state: &State, waits: &mut Vec<Wait>) {
+    for plan in state.live_plans().filter(|plan| plan.is_irreversible()) {
+        if plan.past_no_return {
+            let back = [
+                "aegis-updates rollback".to_owned(),
+                format!("aegis-updates rollback {}", plan.id),
+            ];
+            for wait in waits.iter_mut() {
+                wait.help.retain(|help| !back.contains(&help.command));
+            }
+        }
+        waits.push(waiting::no_return(plan));
+    }
 }
 
 /// Whom it is about, and whom its commands are for.
@@ -142,6 +161,10 @@ fn down(state: &State, view: &ClusterView, node: &Node, host: &Host, sample: &Sa
     let why = sample.remarks.unwell.as_deref().unwrap_or("no answer");
     let mut wait = waiting::database_down(&node.name, why);
     wait.for_ms = host.unhealthy_for.map(|unhealthy_for| unhealthy_for.0);
+    let is_installed = |release: &Release| node.database.installed == Some(release.sha256);
+    if no_return::passed(state).any(is_installed) && state.live_plan().is_none() {
+        wait = wait.help_forward();
+    }
     let releases = match state.live_plan() {
         Some(plan) if plan.cancelling => vec![Help {
             when: "to have it go back at once".to_owned(),

@@ -9,6 +9,7 @@ use crate::base::failure::Class;
 use crate::base::ids::{NodeName, PlanId};
 use crate::fleet::node::Node;
 use crate::machine::commands::roll_back_plan::targets;
+use crate::machine::no_return;
 use crate::machine::state::State;
 use crate::plans::plan::{Plan, Status};
 use crate::plans::progress;
@@ -57,7 +58,7 @@ pub fn helps(
         let quarantine = state.quarantine.get(&release.sha256);
         let is_revoked = quarantine.is_some_and(Quarantine::is_revoked);
         let helps = ill.is_none_or(|node| runs.get(node) != Some(&release.sha256));
-        if helps && !is_revoked {
+        if helps && !is_revoked && no_return::after(state, release).is_none() {
             ways.push(way_on(state, &updates, release));
         }
     }

@@ -136,7 +136,9 @@ fn paused(plan: &Plan, obstacles: &Obstacles) -> Wait {
         };
         wait = wait.help(when, resume(plan));
     }
-    if can_turn {
+    if plan.past_no_return {
+        wait = wait.help_forward();
+    } else if can_turn {
         let when = format!("to go back to {}", waiting::before(plan));
         wait = wait.help(when, format!("aegis-updates rollback {id}"));
     }

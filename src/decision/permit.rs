@@ -1,13 +1,16 @@
 //! Whether the leader appends a host's permit: its gates must hold at this moment, not when it was taken.
 
 use crate::base::ids::NodeName;
+use crate::base::limits::CACHE_BARRIER_MAX;
 use crate::decision::{gates, order};
 use crate::fleet::intent::{Goal, Permit};
-use crate::fleet::view::ClusterView;
+use crate::fleet::view::{ClusterView, Host};
 use crate::machine::gates::{Seen, databases};
 use crate::machine::permits::may_permit;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::State;
+use crate::plans::gates::{BlockedGate, Gate};
+use crate::plans::progress::{Progress, Status, Step};
 
 pub fn may(
     state: &State,
@@ -38,4 +41,43 @@ pub fn may(
     }
     let evidence = gates::evidence(view);
     databases(state, &Seen::new(&evidence), plan, node).map_err(shut)
+}
+
+/// A database is not stopped before the other members have applied the invalidations up to entry `owed`: its clients go
+/// to their hosts next, and must not find there what it has just changed. A silent member is not waited for, one that lags
+/// only for a while, and the way back waits for nobody.
+pub fn cache_barrier(
+    state: &State,
+    view: &ClusterView,
+    name: &NodeName,
+    owed: u64,
+) -> Result<(), Refusal> {
+    let plan = state
+        .live_plan_of(name)
+        .filter(|plan| plan.goes_forward() && !plan.leads_back());
+    let has_waited = |node: &Progress| {
+        let step = Some(Step::Swapping);
+        node.status == Status::Updating { step }
+            && state.run_ms().saturating_sub(node.since_run_ms) > CACHE_BARRIER_MAX.0
+    };
+    if plan
+        .and_then(|plan| plan.nodes.get(name))
+        .is_none_or(has_waited)
+    {
+        return Ok(());
+    }
+    let lags =
+        |host: &Host| host.fresh().is_some() && host.applied.is_some_and(|applied| applied < owed);
+    match view
+        .hosts
+        .iter()
+        .find(|(other, host)| *other != name && lags(host))
+    {
+        None => Ok(()),
+        Some((other, _)) => {
+            let detail = format!("{other} has not applied the newest cache invalidation");
+            let blocked = BlockedGate::new(Gate::Cache, detail);
+            Err(Refusal::GateShut { blocked })
+        }
+    }
 }

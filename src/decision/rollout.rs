@@ -189,7 +189,11 @@ pub fn host_works(state: &State, view: &ClusterView, plan: &Plan, node: &Node) -
     let goes_on = matches!(progress.status, Status::Updating { .. }) && !plan.leads_back();
     let back = back.filter(|_| goes_on);
     let left_ms = patience.0.saturating_sub(for_ms);
-    let next = match (back, plan.strategy.on_node_failure) {
+    let on_failure = match plan.past_no_return {
+        true => OnNodeFailure::Pause,
+        false => plan.strategy.on_node_failure,
+    };
+    let next = match (back, on_failure) {
         (None, _) => "it needs a person".to_owned(),
         (Some(_), OnNodeFailure::Pause) => {
             "the plan pauses and waits for you, unless that ends before".to_owned()

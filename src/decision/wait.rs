@@ -104,6 +104,14 @@ impl Wait {
         self
     }
 
+    /// Past the point of no return.
+    pub fn help_forward(self) -> Self {
+        self.help(
+            "to go on with a newer release",
+            "aegis-updates roll VERSION --irreversible --instead",
+        )
+    }
+
     /// The daemon of a silent host, or the host itself.
     pub fn help_the_silent(self, node: &NodeName) -> Self {
         self.help(

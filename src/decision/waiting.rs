@@ -8,7 +8,7 @@ use semver::Version;
 pub use super::wait::{Help, Wait, WaitKind};
 use crate::base::ids::{NodeName, PlanId};
 use crate::fleet::ca_replacement::Phase;
-use crate::plans::gates::{BlockedGate, Gate};
+use crate::plans::gates::BlockedGate;
 use crate::plans::plan::Plan;
 use crate::plans::progress::Step;
 use crate::plans::spec::Kind;
@@ -159,8 +159,8 @@ pub fn gates<'a>(
         let detail = format!("{node} comes next, and waits: {}", shut.detail);
         let mut wait =
             Wait::passing(&code, node, detail).then("it goes on as soon as that has changed");
-        if shut.gate == Gate::Window {
-            // For hours, and as somebody wanted it: shown wherever the cluster is.
+        if shut.gate.is_asked_for() {
+            // For long, and as somebody wanted it: shown wherever the cluster is.
             wait.kind = WaitKind::Offer;
         }
         let pass = || {
@@ -191,6 +191,17 @@ pub fn rollback_notice(plan: &Plan) -> Wait {
             "to stop that",
             format!("aegis-updates plan pause {}", plan.id),
         )
+}
+
+pub fn no_return(plan: &Plan) -> Wait {
+    let to = to(plan);
+    let detail = match plan.past_no_return {
+        true => format!("past the point of no return: {to} changes the data for good"),
+        false => format!(
+            "{to} changes the data for good: it can be taken back until the first node restarts"
+        ),
+    };
+    Wait::new(WaitKind::Offer, "no_return", None, detail)
 }
 
 pub fn cancelling(plan: &Plan) -> Wait {

@@ -46,6 +46,9 @@ pub enum Goal {
         /// It ran here before the update that is taken back, and starts as it ran then.
         #[serde(default)]
         returns: bool,
+        /// Once the target is installed, the host starts nothing older by itself.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        irreversible: bool,
     },
     /// Back to the rollback target. `marked`: taken because it was unhealthy, so the host looks again
     /// before it drains and before it stops.

@@ -80,6 +80,8 @@ pub struct Host {
     pub served_ago: Option<Millis>,
     /// How far it has followed a replacement of the cluster's CA, by its newest sample.
     pub replaced: Option<ca_replacement::Step>,
+    /// The newest entry that its member had applied by then; an older daemon does not say.
+    pub applied: Option<u64>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

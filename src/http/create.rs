@@ -82,7 +82,7 @@ fn drain(body: &CreatePlan) -> Result<Option<Millis>, Problem> {
 /// Whoever names a release with a restart may think that it is rolled.
 fn brings_nothing(body: &CreatePlan) -> Result<(), Problem> {
     let names_one = body.version.is_some() || body.binary_url.is_some() || body.sha256.is_some();
-    match names_one || body.back_up_data {
+    match names_one || body.back_up_data || body.irreversible {
         true => {
             let what = "this plan brings no release: leave out what is said of one";
             Err(Kind::MalformedBody.problem(what))

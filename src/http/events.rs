@@ -1,4 +1,4 @@
-//! A plan's journal, or what is said of cached values, as server-sent events. An event's id is its place in the journal,
+//! The journal as server-sent events: a plan's, one family's, or all of it. An event's id is its place in the journal,
 //! the same on every member, so a client that lost one member goes on at another with `Last-Event-ID`.
 
 use std::collections::VecDeque;
@@ -16,7 +16,9 @@ use super::api::{Api, WATCHERS_MAX};
 use super::auth;
 use super::call::Call;
 use super::error::Problem;
+use super::journal::family;
 use super::kind::Kind;
+use super::parameters::FAMILY;
 use super::route::{EVENTS, Form, Named, Respond, routes};
 use crate::access::principal::Principal;
 use crate::api::journal::{Event, Place};
@@ -24,6 +26,7 @@ use crate::base::ids::PlanId;
 use crate::control::service::{Consistency, Order};
 use crate::control::watcher::Watcher;
 use crate::journal::fact::Fact;
+use crate::journal::family::Family;
 use crate::journal::record::Record;
 use crate::plans::plan::Plan;
 
@@ -34,6 +37,7 @@ const KEEP_ALIVE: Duration = Duration::from_secs(5);
 
 routes! {
     GET "/plans/{id}/events" Viewer "What happens to a plan, as it happens" follow, query(&[]);
+    GET "/journal/events" Viewer "What is recorded, as it happens" follow_journal, query(&[FAMILY]);
     GET "/cache/events" Viewer "Which cached values are not served any more, as somebody says so" follow_cache, query(&[]);
 }
 
@@ -42,8 +46,9 @@ struct Events(Follower);
 struct Follower {
     api: Arc<Api>,
     principal: Principal,
-    /// `None`: it is about cached values, and has no end.
+    /// `None`: it has no end.
     plan: Option<PlanId>,
+    family: Option<Family>,
     after: Option<(u64, u32)>,
     applied: Watcher,
     ready: VecDeque<Event>,
@@ -58,17 +63,31 @@ async fn follow(call: Call) -> Result<Events, Problem> {
     // A plan just made elsewhere may not have arrived here: the linearizable read waits for it.
     let (reading, _) = call.read_back().await?;
     let created = reading.state.plan(plan)?.created_index;
-    events(call, Some(plan), created.checked_sub(1))
+    events(call, Some(plan), None, created.checked_sub(1))
 }
 
-/// From now on, unless it says where it was.
+async fn follow_journal(call: Call) -> Result<Events, Problem> {
+    let family = family(&call)?;
+    from_now(call, family).await
+}
+
 async fn follow_cache(call: Call) -> Result<Events, Problem> {
+    from_now(call, Some(Family::CacheInvalidated)).await
+}
+
+/// Unless the client says where it was.
+async fn from_now(call: Call, family: Option<Family>) -> Result<Events, Problem> {
     let (reading, _) = call.read_back().await?;
     let now = reading.state.head.applied;
-    events(call, None, Some(now))
+    events(call, None, family, Some(now))
 }
 
-fn events(call: Call, plan: Option<PlanId>, before: Option<u64>) -> Result<Events, Problem> {
+fn events(
+    call: Call,
+    plan: Option<PlanId>,
+    family: Option<Family>,
+    before: Option<u64>,
+) -> Result<Events, Problem> {
     let last = last_event(&call)?;
     let permit = Arc::clone(&call.api.watchers).try_acquire_owned();
     let permit = permit.map_err(|_| {
@@ -81,6 +100,7 @@ fn events(call: Call, plan: Option<PlanId>, before: Option<u64>) -> Result<Event
         api: call.api,
         principal: call.principal,
         plan,
+        family,
         after: last.or_else(|| Some((before?, u32::MAX))),
         ready: VecDeque::new(),
         ended: false,
@@ -162,7 +182,9 @@ impl Follower {
             let sent = records.iter().map(Arc::as_ref);
             let sent = sent.filter(|record| match plan {
                 Some(plan) => concerns(record, plan),
-                None => matches!(record.fact, Fact::CacheInvalidated { .. }),
+                None => self
+                    .family
+                    .is_none_or(|family| Family::of(&record.fact) == Some(family)),
             });
             self.ready.extend(sent.map(Event::from));
         }

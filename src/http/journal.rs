@@ -17,6 +17,7 @@ use crate::api::when::Moment;
 use crate::base::digest::Digest;
 use crate::base::ids::{NodeName, PlanId};
 use crate::control::service::Order;
+use crate::journal::family::Family;
 use crate::journal::record::{Record, is_by};
 use crate::machine::commands;
 
@@ -44,6 +45,7 @@ async fn prune(call: Call, body: PruneJournal) -> Result<Done, Problem> {
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Wanted {
     plan: Option<PlanId>,
+    family: Option<Family>,
     node: Option<NodeName>,
     /// A token's id, or the node on whose host somebody acted.
     by: Option<NodeName>,
@@ -75,6 +77,17 @@ async fn list(call: Call) -> Result<Journal, Problem> {
     })
 }
 
+pub fn family(call: &Call) -> Result<Option<Family>, Problem> {
+    let read = |text| {
+        Family::from_str(text, false).map_err(|_| {
+            Kind::MalformedParameter
+                .problem(format!("there is no family `{}`", clipped(text)))
+                .help(format!("use one of {:?}", Family::value_variants()))
+        })
+    };
+    call.query.text("family").map(read).transpose()
+}
+
 fn order(text: &str) -> Result<Order, Problem> {
     Order::from_str(text, false).map_err(|_| {
         Kind::MalformedParameter
@@ -93,6 +106,7 @@ impl Wanted {
         let brief: Option<bool> = call.query.parsed("brief", Kind::MalformedParameter)?;
         Ok(Self {
             plan: call.query.parsed("plan", Kind::MalformedPlanId)?,
+            family: family(call)?,
             node: call.query.parsed("node", Kind::MalformedName)?,
             by: call.query.parsed("by", Kind::MalformedName)?,
             since_ms: moment("since")?,
@@ -104,6 +118,9 @@ impl Wanted {
     fn includes(&self, record: &Record) -> bool {
         let (plan, node) = record.fact.about();
         self.plan.is_none_or(|wanted| plan == Some(wanted))
+            && self
+                .family
+                .is_none_or(|wanted| Family::of(&record.fact) == Some(wanted))
             && self.node.as_ref().is_none_or(|wanted| node == Some(wanted))
             && self
                 .by

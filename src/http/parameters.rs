@@ -11,6 +11,7 @@ use crate::api::when::Moment;
 use crate::base::duration::Millis;
 use crate::base::ids::{NodeName, PlanId};
 use crate::control::service::{Consistency, Order};
+use crate::journal::family::Family;
 
 /// A name and what is written there.
 pub type Parameter = (&'static str, Named);
@@ -27,7 +28,9 @@ pub const PLANS: &[Parameter] = &[
     ("cursor", Named::of::<PlanId>()),
     ("status", Named::of::<PlanStatus>()),
 ];
+pub const FAMILY: Parameter = ("family", Named::of::<Family>());
 pub const JOURNAL: &[Parameter] = &[
+    FAMILY,
     LIMIT,
     ("cursor", Named::of::<Place>()),
     ("order", Named::of::<Order>()),

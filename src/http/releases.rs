@@ -134,6 +134,7 @@ fn shown(read: &Read, listed: &Listed, state: &State, mut reasons: Vec<Reason>) 
             .map(ToString::to_string),
         back_up_data: listed.manifest.back_up_data,
         hard_fork: listed.manifest.hard_fork,
+        irreversible: listed.manifest.irreversible,
         activation: Decision::from(reasons).into(),
     }
 }

@@ -64,7 +64,13 @@ async fn execute(call: Call, body: Execute) -> Result<New<202, PlanWritten>, Pro
     let wait = wait(&call.query)?;
     let plan = plan_id(&body.plan_id)?;
     let revision = body.revision.or(call.if_match()?);
-    let reply = call.submit(ExecutePlan { plan, revision }).await?;
+    let reply = call
+        .submit(ExecutePlan {
+            plan,
+            revision,
+            basis: body.basis,
+        })
+        .await?;
     let is_settled = match wait {
         Some(limit) => settled(&call, plan, limit).await?,
         None => false,

@@ -1,5 +1,7 @@
 //! Maintenance snapshots: proposed here, taken by the members themselves.
 
+use std::collections::BTreeSet;
+
 use super::call::{Call, clipped};
 use super::error::Problem;
 use super::kind::Kind;
@@ -36,6 +38,10 @@ async fn propose(call: Call, body: ProposeSnapshot) -> Result<New<201, SnapshotP
     let command = commands::ProposeSnapshot {
         epoch: body.epoch,
         expected: body.digest,
+        databases: match body.databases {
+            true => call.read().await?.state.nodes.keys().cloned().collect(),
+            false => BTreeSet::new(),
+        },
     };
     let reply = call.submit(command).await?;
     let (reading, _) = call.read_back().await?;

@@ -181,6 +181,8 @@ facts! {
             true => say!("plan {plan} heeds `{gate}` again"),
             false => say!("plan {plan} goes on past `{gate}`"),
         };
+    NoReturn { plan: PlanId, node: NodeName }
+        about (plan, node) => say!("plan {plan} passes its point of no return, with {node}");
     QuorumLost { plan: PlanId, cause: String }
         about plan => say!("plan {plan}: quorum was lost: {cause}");
 
@@ -239,6 +241,9 @@ facts! {
         about () => Some(invalidated(keys, *epoch));
     SnapshotProposed { snapshot: SnapshotId, epoch: u64, digest: Option<Digest> }
         about () => None;
+    /// `backup`: as the database calls it.
+    DatabaseBackedUp { snapshot: SnapshotId, node: NodeName, backup: String }
+        about node => say!("snapshot {snapshot}: the database of {node} made {backup}");
     /// `digest`: of the records.
     SnapshotCompleted { snapshot: SnapshotId, epoch: u64, digest: Digest, members: Vec<NodeName> }
         about () => say!("snapshot {snapshot}: {} hold the same records", names(members));

@@ -2,5 +2,6 @@
 //! the words that tell it to people.
 
 pub mod fact;
+pub mod family;
 pub mod record;
 pub mod words;

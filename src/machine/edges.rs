@@ -4,6 +4,7 @@ use crate::base::failure::Class;
 use crate::base::ids::{Generation, NodeName, PlanId};
 use crate::journal::fact::Fact;
 use crate::machine::apply::Context;
+use crate::machine::no_return;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Reply, State};
 use crate::plans::plan;
@@ -99,7 +100,7 @@ pub fn move_plan(
     Ok(())
 }
 
-/// Nodes go back without anybody's word. Where that gives up what clients wrote, the plan waits for a person.
+/// Nodes go back without anybody's word. Where that gives up what clients wrote, or cannot be done, the plan waits for a person.
 pub fn turn_by_itself(
     state: &mut State,
     context: &mut Context<'_>,
@@ -111,6 +112,11 @@ pub fn turn_by_itself(
     let written: Vec<&str> = written.into_iter().map(NodeName::as_str).collect();
     let written = written.join(", ");
     move_plan(state, context, id, |plan| {
+        if plan.past_no_return {
+            plan.pause(turn.class == Class::QuorumLost)?;
+            plan.detail = Some(format!("{why}; there is no way back from this release"));
+            return Ok(());
+        }
         if written.is_empty() {
             plan.turn(turn)?;
             plan.detail = Some(why);
@@ -130,6 +136,7 @@ pub fn turn_by_hand(
     context: &mut Context<'_>,
     id: PlanId,
 ) -> Result<(), Refusal> {
+    no_return::check(state.plan(id)?)?;
     let nodes = &state.plan(id)?.nodes;
     let failed = nodes.iter().find_map(|(name, node)| match &node.status {
         Status::Failed { class, detail } => Some((*class, format!("{name} failed: {detail}"))),

@@ -8,6 +8,7 @@ use crate::base::ids::{MemberId, NodeName};
 use crate::fleet::intent::Evidence;
 use crate::fleet::node::Node;
 use crate::machine::held;
+use crate::machine::preconditions::snapshot_gate;
 use crate::machine::state::State;
 use crate::plans::gates::{BlockedGate, Gate};
 use crate::plans::plan::Plan;
@@ -46,6 +47,7 @@ pub fn for_update(state: &State, seen: &Seen<'_>, plan: &Plan, node: &Node) -> V
         databases(state, seen, plan, node),
         outsiders(state, seen, plan, node),
         previous_wave(state, seen, plan, node),
+        snapshot_gate(state, plan),
     ];
     let mut blocked: Vec<BlockedGate> = gates.into_iter().filter_map(Result::err).collect();
     blocked.retain(|blocked| !plan.overridden.contains(&blocked.gate));

@@ -32,7 +32,7 @@ pub fn quorum_was_lost(
             });
             let costs_writes = !plan.written_since(&Scope::All).is_empty();
             match plan.strategy.on_quorum_loss {
-                OnQuorumLoss::RollbackAll if !costs_writes => {
+                OnQuorumLoss::RollbackAll if !costs_writes && !plan.past_no_return => {
                     let plan = state.plan_mut(id)?;
                     plan.notice_until_run_ms =
                         Some(run_ms.saturating_add(plan.strategy.rollback_notice.0));

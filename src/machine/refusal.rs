@@ -80,7 +80,7 @@ macro_rules! refusals {
 refusals! {
     #[error("there is no plan {plan}")]
     UnknownPlan { plan: PlanId } = "unknown_plan", NotFound, Client,
-        "`aegis-updates plan list` shows the plans";
+        "`aegis-updates plan list` shows the plans, `aegis-updates journal list --plan {plan}` one of long ago";
     #[error("there is no node `{node}` in this cluster")]
     UnknownNode { node: String } = "unknown_node", NotFound, Client,
         "`aegis-updates node list` shows the nodes";
@@ -160,6 +160,18 @@ refusals! {
     #[error("plan {plan} took {update} back")]
     TookBack { plan: PlanId, update: PlanId } = "took_back", Unprocessable, Client,
         "to go forward again: `aegis-updates roll VERSION`";
+    #[error("plan {plan} is past its point of no return: the release before cannot read the data any more")]
+    PastNoReturn { plan: PlanId } = "past_no_return", Conflict, Client,
+        "roll a newer release: `aegis-updates roll VERSION --irreversible --instead`";
+    #[error("this release is irreversible, and a hard fork that fails must go back: else nobody would serve")]
+    WayBackNeeded = "way_back_needed", Unprocessable, Client,
+        "roll it with --back-up-data, and without --irreversible";
+    #[error("members, administrators or the trusted root have changed since plan {plan} was made (epoch {made}, now {now})")]
+    EpochFenced { plan: PlanId, made: u64, now: u64 } = "epoch_fenced", Conflict, Client,
+        "`aegis-updates plan cancel {plan}`, then roll it anew";
+    #[error("the cluster's nodes, or what they run, have changed since the preview")]
+    PreviewOutdated = "preview_outdated", Precondition, Client,
+        "look at a new preview: `roll` shows one when it is typed again";
     #[error("the host of {node} was heard a moment ago and can answer itself")]
     HostHeard { node: NodeName } = "host_heard", Unprocessable, Client,
         "wait for the host's own answer; it frees the slot when the node is well";

@@ -25,6 +25,9 @@ pub fn check_request(
     if let Some(release) = release {
         check_url(state, &release.url)?;
         quarantine::check(state, release)?;
+        if strategy.hard_fork && release.has_no_way_back() {
+            return Err(Refusal::WayBackNeeded);
+        }
     }
     if nodes.is_some_and(BTreeSet::is_empty) {
         return Err(Refusal::EmptyNodes);

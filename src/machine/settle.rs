@@ -3,6 +3,7 @@
 
 use super::apply::Context;
 use super::edges::{fail, move_node, move_plan, turn_by_itself};
+use super::preconditions;
 use super::quarantine;
 use super::refusal::Refusal;
 use super::snapshots;
@@ -25,12 +26,14 @@ pub fn settle(state: &mut State, context: &mut Context<'_>) {
 fn settle_plan(state: &mut State, context: &mut Context<'_>, id: PlanId) {
     for step in [
         leave_quarantined,
+        leave_old_epoch,
         strayed,
         react,
         leave_no_half,
         count_retried_in,
         put_untouched_back,
         wait_after_canary,
+        preconditions::take_snapshot,
         end,
     ] {
         let plan = state.plans.get(&id).filter(|plan| plan.status.is_live());
@@ -78,6 +81,20 @@ fn leave_quarantined(
         since_run_ms: state.run_ms(),
     };
     turn_by_itself(state, context, plan.id, turn, why)
+}
+
+/// What has begun goes on: half of it is worse than either end.
+fn leave_old_epoch(
+    state: &mut State,
+    context: &mut Context<'_>,
+    plan: &Plan,
+) -> Result<(), Refusal> {
+    match preconditions::epoch_fence(state, plan) {
+        Err(fenced) if is_untouched(state, plan) => move_plan(state, context, plan.id, |plan| {
+            plan.fail(fenced.to_string())
+        }),
+        _ => Ok(()),
+    }
 }
 
 /// No node ever left its old binary: there is nothing to roll back.

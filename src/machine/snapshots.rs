@@ -10,7 +10,7 @@ use super::state::State;
 use crate::base::digest::Digest;
 use crate::base::ids::{PlanId, SnapshotId};
 use crate::base::limits::{
-    FENCE_MAX, PLANS_KEPT, RECENT_PLANS_KEPT, ROLLBACK_WINDOW, SNAPSHOTS_KEPT,
+    FENCE_MAX, PLANS_KEPT, RECENT_PLANS_KEPT, ROLLBACK_WINDOW, SNAPSHOT_EVERY_PLANS, SNAPSHOTS_KEPT,
 };
 use crate::base::numbers::majority;
 use crate::journal::fact::Fact;
@@ -45,7 +45,13 @@ pub fn settle(state: &mut State, context: &mut Context<'_>) {
     let epochs = state.head.identity_epoch.saturating_sub(since);
     let cluster = state.head.cluster.as_ref();
     let every = cluster.map_or(0, |cluster| cluster.settings.snapshot_every);
-    if every > 0 && epochs >= every && state.snapshots.open().next().is_none() {
+    // As a plan begins to stage: then no script is about to make or execute one, and would meet the fence.
+    let plans = state
+        .head
+        .next_plan
+        .saturating_sub(state.head.snapshot_plan);
+    let is_due = epochs >= every || (plans >= SNAPSHOT_EVERY_PLANS && state.live_plan().is_some());
+    if every > 0 && is_due && state.snapshots.open().next().is_none() {
         let next = ProposeSnapshot::default();
         // It is the first that waits, so nothing speaks against it.
         let _ = next.open(state, context, "the cluster".to_owned());
@@ -60,7 +66,9 @@ pub fn settle(state: &mut State, context: &mut Context<'_>) {
         && state.nodes.values().all(|node| node.slot.is_none())
         && !state.head.membership.is_changing();
     let next = open.iter().find(|snapshot| !snapshot.is_fenced());
-    let next = next.filter(|_| is_quiet).map(|snapshot| snapshot.id);
+    let next = next
+        .filter(|snapshot| is_quiet && snapshot.without_backup().next().is_none())
+        .map(|snapshot| snapshot.id);
     let status = Status::Fenced {
         index: context.position.index,
         until_run_ms: state.run_ms().saturating_add(FENCE_MAX.0),
@@ -85,7 +93,10 @@ fn ended(state: &State, snapshot: &Snapshot) -> Option<Status> {
             until_run_ms,
         } => (index, until_run_ms),
         Status::Waiting { until_run_ms } if is_late(until_run_ms) => {
-            return aborted("the cluster was not quiet all the time".to_owned());
+            return aborted(match snapshot.without_backup().next() {
+                Some(node) => format!("the database of {node} made no backup in time"),
+                None => "the cluster was not quiet all the time".to_owned(),
+            });
         }
         _ => return None,
     };

@@ -29,6 +29,9 @@ pub fn add(
     state.head.next_plan += 1;
     let id = PlanId(state.head.next_plan);
     let version = release.as_ref().map(|release| release.version.to_string());
+    let is_fenced = release
+        .as_ref()
+        .is_some_and(|release| strategy.hard_fork || release.has_no_way_back());
     let plan = Plan {
         id,
         kind,
@@ -54,6 +57,9 @@ pub fn add(
         overridden: BTreeSet::new(),
         cost: Cost::default(),
         approvals: Vec::new(),
+        past_no_return: false,
+        epoch_fence: is_fenced.then_some(state.head.identity_epoch),
+        snapshot: None,
     };
     state.plans.insert(plan);
     context.facts.push(Fact::PlanCreated {

@@ -83,9 +83,15 @@ pub struct Head {
     /// When the newest snapshot was proposed.
     #[serde(default)]
     pub snapshot_identity_epoch: u64,
+    /// And how many plans had been made by then.
+    #[serde(default)]
+    pub snapshot_plan: u64,
     /// Of every key that has none of its own, or a lower one.
     #[serde(default)]
     pub cache_floor: u64,
+    /// The entry of the newest cache invalidation.
+    #[serde(default)]
+    pub invalidated: u64,
     /// While the cluster's CA is being replaced.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub authority: Option<Replacement>,

@@ -138,6 +138,7 @@ impl OtaManager {
                 "hard_fork": incompatible,
                 "deadlines": { "in_flight": in_flight, "staging": staging },
             })),
+            irreversible: false,
         };
         let written: PlanWritten = client.post("/plan", &body).await?;
         let plan = written.plan.id().to_string();
@@ -145,6 +146,7 @@ impl OtaManager {
             let body = Execute {
                 plan_id: plan.clone(),
                 revision: None,
+                basis: None,
             };
             let _: PlanWritten = client.post("/execute", &body).await?;
         }

@@ -30,10 +30,14 @@ pub enum Gate {
     Hold,
     /// It is one of the hours at which the plan takes nodes, and the node would be back when they end.
     Window,
+    /// The snapshot that the plan asks for is taken.
+    Snapshot,
+    /// The other members have applied the cache invalidations from before the stop.
+    Cache,
 }
 
 impl Gate {
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 14] = [
         Self::Quorum,
         Self::Members,
         Self::Databases,
@@ -46,11 +50,21 @@ impl Gate {
         Self::SafeToStop,
         Self::Hold,
         Self::Window,
+        Self::Snapshot,
+        Self::Cache,
     ];
 
     /// By a person who knows better. Each of the others keeps enough daemons and databases, or one change at a time.
     pub const fn can_be_overridden(self) -> bool {
-        matches!(self, Self::Outsiders | Self::PreviousWave | Self::Window)
+        matches!(
+            self,
+            Self::Outsiders | Self::PreviousWave | Self::Window | Self::Snapshot
+        )
+    }
+
+    /// Whoever made the plan wanted it to wait here.
+    pub const fn is_asked_for(self) -> bool {
+        matches!(self, Self::Window | Self::Snapshot)
     }
 
     pub const fn code(self) -> &'static str {
@@ -67,6 +81,8 @@ impl Gate {
             Self::SafeToStop => "safe_to_stop",
             Self::Hold => "hold",
             Self::Window => "window",
+            Self::Snapshot => "snapshot",
+            Self::Cache => "cache",
         }
     }
 }

@@ -12,7 +12,7 @@ use super::spec::{Binary, Kind, Release, Until};
 pub use super::status::{Direction, Status};
 use super::strategy::Strategy;
 use crate::base::failure::Class;
-use crate::base::ids::{NodeName, PlanId};
+use crate::base::ids::{NodeName, PlanId, SnapshotId};
 use crate::base::shared;
 
 /// Whether a person has looked at its first nodes, where that is asked for.
@@ -84,6 +84,15 @@ pub struct Plan {
     pub cost: Cost,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub approvals: Vec<Approval>,
+    /// A node was permitted to start a release from which there is no way back.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub past_no_return: bool,
+    /// In which it was made, where it must not begin in a later one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub epoch_fence: Option<u64>,
+    /// The one that is taken before its first node, where its strategy asks for that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub snapshot: Option<SnapshotId>,
 }
 
 /// The edge does not exist from this status.
@@ -286,6 +295,10 @@ impl Plan {
         !self.strategy.hard_fork || self.leads_back() || goes_back
     }
 
+    pub fn is_irreversible(&self) -> bool {
+        self.release.as_ref().is_some_and(Release::has_no_way_back)
+    }
+
     pub fn backs_up_data(&self) -> bool {
         self.release.as_ref().is_some_and(|new| new.back_up_data)
     }
@@ -376,6 +389,9 @@ mod tests {
             overridden: BTreeSet::new(),
             cost: Cost::default(),
             approvals: Vec::new(),
+            epoch_fence: None,
+            past_no_return: false,
+            snapshot: None,
         }
     }
 

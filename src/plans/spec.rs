@@ -46,9 +46,16 @@ pub struct Release {
     /// It must never run beside what it replaces.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub hard_fork: bool,
+    /// It changes the data for good: without a copy of them, nothing goes back once a node has started it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub irreversible: bool,
 }
 
 impl Release {
+    pub const fn has_no_way_back(&self) -> bool {
+        self.irreversible && !self.back_up_data
+    }
+
     pub fn binary(&self) -> Binary {
         Binary {
             version: self.version.to_string(),

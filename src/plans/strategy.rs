@@ -40,6 +40,8 @@ pub struct Strategy {
     /// Old and new must never run at once: every node stops, and only then the first one starts. Nobody serves for that
     /// while, and all go back where one fails.
     pub hard_fork: bool,
+    /// Before the first node is taken, each database makes a backup of its own, and a snapshot records that.
+    pub snapshot: bool,
     /// Programs of each host, by the names that they have in its own file: before its database stops, and once it serves
     /// again.
     pub hooks: Vec<NodeName>,
@@ -122,6 +124,7 @@ impl Default for Strategy {
             allow_downtime: false,
             allow_drift: false,
             hard_fork: false,
+            snapshot: false,
             hooks: Vec::new(),
             deadlines: Deadlines::default(),
             unreachable_after: UNREACHABLE_AFTER,

@@ -25,6 +25,7 @@ pub struct Candidate<'a> {
     /// The signer's advice, compared with `now_unix_ms`.
     pub not_before_unix_ms: Option<u64>,
     pub hard_fork: bool,
+    pub irreversible: bool,
     pub approvals: usize,
     /// So much of the window must be left.
     pub takes_ms: u64,
@@ -54,6 +55,8 @@ pub enum Reason {
     Approvals,
     #[error("nobody would be served while it begins")]
     HardFork,
+    #[error("there would be no way back")]
+    Irreversible,
     #[error("it is not the newest stable release that every node can take")]
     NotNewest,
     #[error("every node runs it already")]
@@ -93,6 +96,7 @@ impl Policy {
             }),
             (candidate.approvals < self.approvals).then_some(Reason::Approvals),
             candidate.hard_fork.then_some(Reason::HardFork),
+            candidate.irreversible.then_some(Reason::Irreversible),
         ];
         found.into_iter().flatten().collect()
     }
@@ -118,6 +122,7 @@ impl Reason {
             Self::TooEarly { .. } => "too_early",
             Self::Approvals => "not_approved",
             Self::HardFork => "hard_fork",
+            Self::Irreversible => "irreversible",
             Self::NotNewest => "not_newest",
             Self::Active => "active",
             Self::Planned(_) => "tried",
@@ -187,11 +192,12 @@ mod tests {
             cohort: Some("beta"),
             approvals: 0,
             hard_fork: true,
+            irreversible: true,
             ..early
         };
         assert_eq!(
             judged(&policy, other),
-            "deny outside_window other_cohort too_early not_approved hard_fork"
+            "deny outside_window other_cohort too_early not_approved hard_fork irreversible"
         );
     }
 

@@ -10,7 +10,7 @@ use super::provenance::Provenance;
 use crate::base::digest::Digest;
 
 /// The fields that this program understands.
-const KNOWN: [&str; 15] = [
+const KNOWN: [&str; 16] = [
     "product",
     "version",
     "platform",
@@ -20,6 +20,7 @@ const KNOWN: [&str; 15] = [
     "upgrades_from",
     "back_up_data",
     "hard_fork",
+    "irreversible",
     "revoked",
     "superseded_by",
     "cohort",
@@ -50,6 +51,9 @@ pub struct Manifest {
     /// It must never run beside an older version.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub hard_fork: bool,
+    /// It changes the data for good: without a copy of them, nothing goes back once a node has started it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub irreversible: bool,
     /// Why it must not be rolled any more.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revoked: Option<String>,
@@ -88,6 +92,7 @@ impl Manifest {
             upgrades_from: self.upgrades_from.or_else(|| before.upgrades_from.clone()),
             back_up_data: self.back_up_data || before.back_up_data,
             hard_fork: self.hard_fork || before.hard_fork,
+            irreversible: self.irreversible || before.irreversible,
             revoked: self.revoked.or_else(|| before.revoked.clone()),
             superseded_by: self.superseded_by.or_else(|| before.superseded_by.clone()),
             certificates,

@@ -24,6 +24,9 @@ pub struct Snapshot {
     /// What the members found.
     pub found: BTreeMap<NodeName, Digest>,
     pub status: Status,
+    /// Nodes whose databases make a backup first, and what each called it.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub backups: BTreeMap<NodeName, Option<String>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,6 +61,15 @@ impl Snapshot {
 
     pub const fn is_fenced(&self) -> bool {
         matches!(self.status, Status::Fenced { .. })
+    }
+
+    pub fn without_backup(&self) -> impl Iterator<Item = &NodeName> {
+        let missing = self.backups.iter().filter(|(_, backup)| backup.is_none());
+        missing.map(|(node, _)| node)
+    }
+
+    pub fn awaits_backup_of(&self, node: &NodeName) -> bool {
+        self.is_open() && self.backups.get(node) == Some(&None)
     }
 
     /// Members that hold other records than the majority does.

@@ -27,13 +27,13 @@ const REFUSED: usize = 5;
 const DEATHS_AFTER_MS: [u64; 6] = [0, 5, 10, 20, 40, 80];
 
 /// A token and a key of one's own.
-struct Person {
-    token: String,
-    key: String,
+pub struct Person {
+    pub token: String,
+    pub key: String,
 }
 
 impl Person {
-    async fn new(cluster: &Cluster, name: &str) -> Self {
+    pub async fn new(cluster: &Cluster, name: &str) -> Self {
         let at = cluster.hosts[0].directory.join(name);
         let key = at.display().to_string();
         told(cluster, "n1", &["release", "keygen", &key]).await;

@@ -38,7 +38,11 @@ pub fn of_operators() -> Vec<Command> {
     ];
     for plan in PLANS {
         for revision in [None, Some(7)] {
-            commands.push(Command::ExecutePlan(ExecutePlan { plan, revision }));
+            commands.push(Command::ExecutePlan(ExecutePlan {
+                plan,
+                revision,
+                basis: None,
+            }));
         }
         for direction in [None, Some(Direction::Forward), Some(Direction::Back)] {
             commands.push(Command::ResumePlan(ResumePlan { plan, direction }));
@@ -181,6 +185,7 @@ pub fn of_several() -> Vec<Command> {
         Command::ProposeSnapshot(ProposeSnapshot {
             epoch: None,
             expected: None,
+            databases: Default::default(),
         }),
         Command::ApproveSnapshot(ApproveSnapshot {
             snapshot,

@@ -1,12 +1,13 @@
 //! Ways back that are refused.
 
+use aegis_updates::fleet::intent::PermitKind;
 use aegis_updates::fleet::observation::{Answer, Database, Report};
-use aegis_updates::machine::commands::{CancelPlan, Command, RollBackPlan};
+use aegis_updates::machine::commands::{AcceptPermit, CancelPlan, Command, RollBackPlan};
 use aegis_updates::plans::strategy::Strategy;
 
 use super::http::{Ask, Case, steer};
 use super::rig::{ME, Rig};
-use super::scene::{PLAN, old, spec};
+use super::scene::{PLAN, name, old, spec};
 
 pub async fn nothing_to_roll_back() -> Case {
     let rig = Rig::pending().await;
@@ -42,4 +43,20 @@ pub async fn took_back() -> Case {
     let plan = "p-2".parse().unwrap();
     rig.must(ME, Command::CancelPlan(CancelPlan { plan })).await;
     (rig, Ask::post("/plans/p-2/rollback", serde_json::json!({})))
+}
+
+pub async fn past_no_return() -> Case {
+    let rig = Rig::of(3).await;
+    let mut asked = spec(None, Strategy::default());
+    asked.release.as_mut().unwrap().irreversible = true;
+    rig.create(asked).await;
+    rig.execute().await;
+    rig.stage().await;
+    rig.must(ME, rig.grant(2, &[1, 2, 3]).into()).await;
+    for kind in [PermitKind::Drain, PermitKind::Restart] {
+        let (node, permit) = (name(2), rig.permit(kind, 1));
+        rig.must(rig.node(2).member, AcceptPermit { node, permit }.into())
+            .await;
+    }
+    (rig, steer("rollback"))
 }

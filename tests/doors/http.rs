@@ -20,8 +20,10 @@ use aegis_updates::releases::quarantine::Revocation;
 use semver::Version;
 use serde_json::{Value, json};
 
-pub use super::back::{nothing_to_roll_back, took_back};
-pub use super::gates::{gate_needed, window_too_short};
+pub use super::back::{nothing_to_roll_back, past_no_return, took_back};
+pub use super::gates::{
+    epoch_fenced, gate_needed, preview_outdated, way_back_needed, window_too_short,
+};
 pub use super::records::{
     no_admin, no_records, not_exported, not_new, old_epoch, too_few_signatures, too_many_snapshots,
     unknown_snapshot, writer_fenced,

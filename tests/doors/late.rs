@@ -29,6 +29,7 @@ async fn plans_that_expired_are_cancelled_by_what_is_accepted_and_never_by_what_
     let execute = Command::ExecutePlan(ExecutePlan {
         plan: PLAN,
         revision: None,
+        basis: None,
     });
     let refused = rig.put(ME, execute).await;
     assert!(

@@ -6,6 +6,7 @@ mod asked;
 mod back;
 mod cli;
 mod gates;
+mod growth;
 mod http;
 mod internal;
 mod kinds;
@@ -99,6 +100,10 @@ refusals! {
         DirectionNeeded 422 direction_needed,
         NothingToRollBack 422 nothing_to_roll_back,
         TookBack 422 took_back,
+        PastNoReturn 409 past_no_return,
+        WayBackNeeded 422 way_back_needed,
+        EpochFenced 409 epoch_fenced,
+        PreviewOutdated 412 preview_outdated,
         HostHeard 422 host_heard,
         PermitOpen 422 begin_open,
         NoSlot 422 no_slot,

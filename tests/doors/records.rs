@@ -22,6 +22,7 @@ async fn propose(rig: &Rig) {
     let propose = ProposeSnapshot {
         epoch: None,
         expected: None,
+        databases: Default::default(),
     };
     rig.must(ME, Command::ProposeSnapshot(propose)).await;
 }

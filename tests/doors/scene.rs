@@ -57,6 +57,7 @@ pub fn spec(nodes: Option<&[u64]>, strategy: Strategy) -> Spec {
             upgrades_from: None,
             back_up_data: false,
             hard_fork: false,
+            irreversible: false,
         }),
         drain_ms: None,
         nodes: nodes.map(|numbers| numbers.iter().map(|number| name(*number)).collect()),
@@ -204,6 +205,7 @@ impl Rig {
         let execute = Command::ExecutePlan(ExecutePlan {
             plan: PLAN,
             revision: None,
+            basis: None,
         });
         self.must(ME, execute).await;
     }
@@ -236,17 +238,21 @@ impl Rig {
 
     pub async fn staged_as(strategy: Strategy) -> Self {
         let rig = Self::running_as(strategy).await;
+        rig.stage().await;
+        rig
+    }
+
+    pub async fn stage(&self) {
         for number in 1..=3 {
             let rollback_target = old();
-            rig.see(number, healthy(), Report::Preflight { rollback_target })
+            self.see(number, healthy(), Report::Preflight { rollback_target })
                 .await;
             let staged = Report::Answered {
                 answer: Answer::Staged,
                 acted: false,
             };
-            rig.see(number, healthy(), staged).await;
+            self.see(number, healthy(), staged).await;
         }
-        rig
     }
 
     pub fn grant(&self, number: u64, seen: &[u64]) -> Grant {
@@ -293,14 +299,14 @@ impl Rig {
 
     /// The leader has just heard every host, and each said that its database is well.
     pub fn hear(&self) {
-        for number in 1..=3 {
-            let node = self.node(number);
+        let state = self.state();
+        for node in state.nodes.values().cloned() {
             let sample = Sample {
                 healthy: true,
-                version: Some("1.0.0".to_owned()),
-                digest: Some(old().digest),
-                ready: true,
-                drained: false,
+                version: node.database.version.or(Some(old().version)),
+                digest: node.database.digest.or(Some(old().digest)),
+                ready: !node.database.drained,
+                drained: node.database.drained,
                 safe_to_stop: Ok(()),
                 disk_free_bytes: 1 << 40,
                 generation: node.generation,
@@ -313,6 +319,7 @@ impl Rig {
                 supports: Some(Supported::FIRST),
                 wall_ms: None,
                 replaced: None,
+                applied: Some(state.head.applied),
             };
             assert!(self.member_service.sample(node.member, ask).leads);
         }

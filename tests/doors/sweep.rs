@@ -12,7 +12,7 @@ use aegis_updates::fleet::observation::{Answer, Database, Notice, Observation, R
 use aegis_updates::machine::apply::apply;
 use aegis_updates::machine::commands::{
     AcceptPermit, AdvanceAuthority, ArmNode, CancelPlan, Change, Command, FailHandoff, FailNode,
-    GiveUpNode, Grant, KeepNotified, LeaveRevoked, LoseQuorum, MoveNode, NoteCutOff,
+    GiveUpNode, Grant, KeepNotified, LeaveRevoked, LoseQuorum, MoveNode, NoteBackup, NoteCutOff,
     OpenMembership, OpenTerm, PausePlan, Purpose, RecoverCluster, RevertNode, RollBackPlan,
     RollNewest, Tick,
 };
@@ -163,6 +163,12 @@ fn of_the_leader(state: &State) -> Vec<Command> {
         commands.push(Command::LoseQuorum(LoseQuorum { plan, lost }));
         let revision = state.plans.get(&plan).map_or(1, |plan| plan.revision);
         for node in nodes() {
+            let (snapshot, made) = ("s-1".parse().unwrap(), Ok("backup-1".to_owned()));
+            commands.push(Command::NoteBackup(NoteBackup {
+                snapshot,
+                node: node.clone(),
+                made,
+            }));
             commands.extend([false, true].map(|is_heard| {
                 let node = node.clone();
                 Command::NoteCutOff(NoteCutOff {

@@ -209,6 +209,7 @@ impl Service for Core {
             cautions: Vec::new(),
             blocked: Vec::new(),
             refused: None,
+            basis: None,
         };
         ready(Ok(preview)).boxed()
     }
@@ -266,6 +267,7 @@ impl Service for Core {
                 certificates: Vec::new(),
                 critical: Vec::new(),
                 provenance: None,
+                irreversible: false,
             },
             url: format!("{}/targets/{version}", repository.url),
             sha256: Digest::of(version.as_bytes()),

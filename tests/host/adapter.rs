@@ -237,6 +237,7 @@ async fn the_http_adapter_does_what_its_urls_say() {
         delegate: None,
         probe_arguments: vec!["--help".to_owned()],
         timeout: Duration::from_secs(2),
+        backup: None,
     };
     let adapter = Adapter::Http(Box::new(Http::new(settings.clone()).unwrap()));
     let sample = adapter.health().await;

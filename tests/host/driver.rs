@@ -98,6 +98,7 @@ impl Model {
             rollback_target: binary("1.0.0"),
             back_up_data: false,
             returns: false,
+            irreversible: false,
         });
     }
 }

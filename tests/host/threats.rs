@@ -49,6 +49,7 @@ pub fn manifest(version: &str) -> Manifest {
         certificates: Vec::new(),
         critical: Vec::new(),
         provenance: None,
+        irreversible: false,
     }
 }
 

@@ -55,7 +55,7 @@ impl Setting {
             shelf.entry(asked.sha256).and_modify(|new| new.form = form);
         }
         let hard_fork = random.percent(8);
-        Self {
+        let mut setting = Self {
             hosts,
             voters,
             strategy: Strategy {
@@ -72,7 +72,14 @@ impl Setting {
             faults_end_ms: random.between(60, 150) * 1000,
             operator_acts: random.percent(50),
             serves_alone: random.percent(50),
+        };
+        setting.strategy.snapshot = random.percent(8);
+        if !hard_fork && random.percent(25) {
+            for asked in &mut setting.asked {
+                asked.irreversible = std::mem::take(&mut asked.back_up_data);
+            }
         }
+        setting
     }
 }
 
@@ -142,6 +149,7 @@ fn wanted(version: &str, sha256: Digest) -> Option<Asked> {
         upgrades_from: None,
         back_up_data: false,
         hard_fork: false,
+        irreversible: false,
     })
 }
 

@@ -198,6 +198,7 @@ fn roll(world: &mut World, version: &str, flags: &[&str]) -> Result<(), String> 
         let execute = ExecutePlan {
             plan,
             revision: None,
+            basis: None,
         };
         world.says("the way out", Command::ExecutePlan(execute));
     }
@@ -211,7 +212,9 @@ fn what_is_printed_leads_to_one_healthy_version_from_every_ending() {
     let mut steps = std::collections::BTreeMap::<usize, u64>::new();
     for seed in (from..from + count).chain(MET) {
         let mut world = played(seed, false);
-        if world.oracle.is_broken() {
+        // Past a point of no return the way out is a mended release, which nobody makes here.
+        let mut plans = world.oracle.state.plans.values();
+        if world.oracle.is_broken() || plans.any(|plan| plan.past_no_return) {
             continue;
         }
         match walk(&mut world) {

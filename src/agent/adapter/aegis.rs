@@ -8,7 +8,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use reqwest::{Client, Method, StatusCode};
+use reqwest::{Client, Method, RequestBuilder, StatusCode};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -16,6 +16,10 @@ use super::call::{self, Answer};
 use super::{Error, HealthSample, Peer, RejoinEvidence, Seen};
 use crate::access::secret::Secret;
 use crate::agent::outgoing::{Named, Trust};
+use crate::base::limits::DATABASE_BACKUP_MAX;
+
+/// What the server says when it is asked for an encrypted backup and has no key.
+const NO_KEY: &str = "AEGIS_ENCRYPTION_KEY environment variable not set";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -173,6 +177,39 @@ impl Aegis {
         }))
     }
 
+    /// It lies below `backups/` in the data directory: encrypted if the server has a key, else as plain as the data.
+    pub async fn back_up(&self) -> Result<String, Error> {
+        match self.back_up_as(true).await {
+            Err(Error::SaidNo { message, .. }) if message.contains(NO_KEY) => {
+                self.back_up_as(false).await
+            }
+            made => made,
+        }
+    }
+
+    async fn back_up_as(&self, encrypt: bool) -> Result<String, Error> {
+        let body = json!({ "encrypt": encrypt });
+        let shaped = |request: RequestBuilder| {
+            request
+                .json(&body)
+                .timeout(DATABASE_BACKUP_MAX.as_duration())
+        };
+        let (address, path) = (&self.settings.address, "/api/v1/admin/backup");
+        let answer = self.ask_with(Method::POST, address, path, shaped).await?;
+        let said = answer.json().unwrap_or_default();
+        match (said["backup"]["id"].as_str(), said["error"].as_str()) {
+            (Some(id), _) if said["success"] == true => Ok(id.to_owned()),
+            (_, Some(message)) => Err(Error::SaidNo {
+                url: answer.url,
+                message: message.to_owned(),
+            }),
+            _ => Err(Error::NotUnderstood {
+                url: answer.success()?.url,
+                why: "it names no backup".to_owned(),
+            }),
+        }
+    }
+
     async fn drain_at(&self, peer: &Peer) -> Result<(), Error> {
         let path = format!("/api/v1/admin/nodes/{}/drain", self.settings.node_id);
         let answer = self.ask(Method::POST, &peer.address, &path).await?;
@@ -207,11 +244,22 @@ impl Aegis {
         Ok(!is_itself && self.peer_view(peer).await?.is_none())
     }
 
-    /// With a login where the configuration has one; an expired token is fetched anew, once.
     async fn ask(&self, method: Method, address: &str, path: &str) -> Result<Answer, Error> {
+        self.ask_with(method, address, path, |request| request)
+            .await
+    }
+
+    /// With a login where the configuration has one; an expired token is fetched anew, once.
+    async fn ask_with(
+        &self,
+        method: Method,
+        address: &str,
+        path: &str,
+        shaped: impl Fn(RequestBuilder) -> RequestBuilder,
+    ) -> Result<Answer, Error> {
         let url = self.url(address, path);
         let request = |token: Option<&Secret>| {
-            let request = self.client.request(method.clone(), &url);
+            let request = shaped(self.client.request(method.clone(), &url));
             let request = match token {
                 Some(token) => request.bearer_auth(token.reveal()),
                 None => request,

@@ -11,6 +11,7 @@ use super::call::{self, Answer};
 use super::{Error, Flush, HealthSample};
 use crate::agent::outgoing::Trust;
 use crate::base::address::without_secrets;
+use crate::base::limits::DATABASE_BACKUP_MAX;
 
 /// One URL to call, and which answers mean yes.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,6 +45,8 @@ pub struct Settings {
     pub safe_to_stop: Option<Endpoint>,
     /// Has the database keep its sessions for the process after it.
     pub delegate: Option<Endpoint>,
+    /// Has it make a backup, and answers when that is complete.
+    pub backup: Option<Endpoint>,
     pub probe_arguments: Vec<String>,
     pub timeout: Duration,
 }
@@ -68,6 +71,7 @@ impl Http {
             &settings.flush,
             &settings.safe_to_stop,
             &settings.delegate,
+            &settings.backup,
         ];
         for endpoint in optional.into_iter().flatten().chain([&settings.health]) {
             endpoint.check()?;
@@ -114,6 +118,15 @@ impl Http {
         self.call_if_there(&self.settings.delegate).await
     }
 
+    pub async fn back_up(&self) -> Result<String, Error> {
+        let endpoint = self.settings.backup.as_ref().ok_or(Error::AdapterCannot {
+            what: "make a backup: `database.http.backup` names no URL for that",
+        })?;
+        self.expected_within(endpoint, DATABASE_BACKUP_MAX.as_duration())
+            .await?;
+        Ok("a backup".to_owned())
+    }
+
     pub async fn flush(&self) -> Result<Flush, Error> {
         match &self.settings.flush {
             Some(endpoint) => self.expected(endpoint).await.map(|_| Flush::Done),
@@ -145,9 +158,17 @@ impl Http {
     }
 
     async fn expected(&self, endpoint: &Endpoint) -> Result<Answer, Error> {
+        self.expected_within(endpoint, self.settings.timeout).await
+    }
+
+    async fn expected_within(
+        &self,
+        endpoint: &Endpoint,
+        timeout: Duration,
+    ) -> Result<Answer, Error> {
         let request = self.client.request(endpoint.method()?, &endpoint.url);
         let url = without_secrets(&endpoint.url);
-        let answer = call::send(request, &url).await?;
+        let answer = call::send(request.timeout(timeout), &url).await?;
         if endpoint.statuses.contains(&answer.status.as_u16()) {
             return Ok(answer);
         }

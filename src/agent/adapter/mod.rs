@@ -135,6 +135,14 @@ impl Adapter {
         }
     }
 
+    /// The database makes a backup of its own, while it serves. The answer says which, for people.
+    pub async fn back_up(&self) -> Result<String, Error> {
+        match self {
+            Self::Aegis(aegis) => aegis.back_up().await,
+            Self::Http(http) => http.back_up().await,
+        }
+    }
+
     /// What clients have under way is kept for the process that comes after this one.
     pub async fn delegate(&self) -> Result<(), Error> {
         self.can_delegate()?;

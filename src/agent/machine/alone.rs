@@ -251,6 +251,9 @@ impl Turn<'_> {
             _ if self.work().is_some_and(Work::costs_writes) => None,
             // What the others run by now must not meet it.
             _ if self.is_amid_cutover() => None,
+            Some(Goal::Update {
+                irreversible: true, ..
+            }) => self.ledger.good.clone(),
             Some(
                 Goal::Update {
                     rollback_target: target,

@@ -205,7 +205,9 @@ impl Ledger {
         let wanted = goal.and_then(Goal::wants).map(|binary| binary.digest);
         let target = goal.and_then(|goal| match goal {
             Goal::Update {
-                rollback_target, ..
+                rollback_target,
+                irreversible: false,
+                ..
             } => Some(rollback_target.digest),
             _ => None,
         });

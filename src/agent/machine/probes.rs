@@ -5,7 +5,9 @@ use super::action::Effect;
 use super::input::{Failure, Gave, HealthProbe, Process};
 use super::ledger::{Phase, Work};
 use super::turn::Turn;
+use crate::base::digest::Digest;
 use crate::base::limits::{ISOLATED_AFTER, LOOK_AGE_MAX};
+use crate::fleet::intent::Goal;
 use crate::fleet::observation::{Answer, Notice, Report};
 use crate::plans::progress::Step;
 use crate::plans::spec::Binary;
@@ -123,6 +125,22 @@ impl Turn<'_> {
         }
     }
 
+    /// Whatever goes back on this host, now or in a later plan, goes to the last good binary. An irreversible release is
+    /// that from its installation on, well or not: the one before could spoil its data.
+    fn remember_irreversible(&mut self, installed: Digest) {
+        if let Some(Goal::Update {
+            target,
+            rollback_target,
+            irreversible: true,
+            ..
+        }) = self.work().map(|work| &work.intent.goal)
+        {
+            let both = [target.clone(), rollback_target.clone()];
+            let binary = both.into_iter().find(|binary| binary.digest == installed);
+            self.ledger.good = binary.or(self.ledger.good.take());
+        }
+    }
+
     /// What an act's end tells for certain.
     pub fn remember(&mut self, act: &Effect, result: &Result<Gave, Failure>) {
         let Ok(gave) = result else {
@@ -145,6 +163,7 @@ impl Turn<'_> {
                 }
             }
             (Effect::Swap { digest, .. }, _) => {
+                self.remember_irreversible(*digest);
                 self.ledger.prepared = None;
                 self.memory.verified = None;
                 self.ledger.known.installed = Some(*digest);

@@ -333,6 +333,7 @@ impl Listed {
             upgrades_from: self.manifest.upgrades_from.clone(),
             back_up_data: self.manifest.back_up_data,
             hard_fork: self.manifest.hard_fork,
+            irreversible: self.manifest.irreversible,
         }
     }
 

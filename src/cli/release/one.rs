@@ -20,7 +20,8 @@ const WIDTH: usize = 78;
 const RELEASE: &[Column<Release>] = columns![Release:
     "version" version, "platform" platform, "size" size_bytes as bytes, "sha256" sha256, "notes" notes,
     "built from" provenance as source, "certified by" builders as names, "upgrades from" upgrades_from,
-    "copies the data" back_up_data, "hard fork" hard_fork, "runs on" runs_on as names,
+    "copies the data" back_up_data, "irreversible" irreversible, "hard fork" hard_fork,
+    "runs on" runs_on as names,
     "can be rolled" not_for_us as can, "rolls by itself" activation as by_itself,
 ];
 

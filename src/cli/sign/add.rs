@@ -59,6 +59,9 @@ pub struct Add {
     /// It changes the form of the data: each node's are copied before, and go back with the program
     #[arg(long)]
     back_up_data: bool,
+    /// It changes the data for good, and they are not copied: once the first node restarts, nothing goes back
+    #[arg(long, conflicts_with = "back_up_data")]
+    irreversible: bool,
     /// It must never run beside an older version: all nodes stop before the first one starts it
     #[arg(long)]
     hard_fork: bool,
@@ -120,6 +123,7 @@ pub async fn add(asked: Add) -> Result<String, String> {
             ("upgrades_from", asked.upgrades_from.is_some()),
             ("back_up_data", asked.back_up_data),
             ("hard_fork", asked.hard_fork),
+            ("irreversible", asked.irreversible),
         ]
         .into_iter()
         .filter(|(_, is_said)| *is_said)
@@ -129,6 +133,7 @@ pub async fn add(asked: Add) -> Result<String, String> {
         upgrades_from: asked.upgrades_from,
         back_up_data: asked.back_up_data,
         hard_fork: asked.hard_fork,
+        irreversible: asked.irreversible,
         revoked: None,
         superseded_by: None,
         cohort: asked.cohort,

@@ -3,7 +3,7 @@
 use std::sync::PoisonError;
 use std::time::Duration;
 
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::MemberService;
 use crate::access::principal::Principal;
@@ -16,12 +16,17 @@ use crate::control::peers::wire::{self, PermitAnswer, PermitRequest, SampleAnswe
 use crate::control::replica::millis;
 use crate::control::service::{Call, Unavailable, WriteError};
 use crate::decision;
+use crate::fleet::intent::PermitKind;
 use crate::fleet::observation::Observation;
 use crate::fleet::view::Sample;
 use crate::machine::commands::{AcceptPermit, Command};
+use crate::machine::refusal::Refusal;
 
 /// A sample is repeated each second, so a slow one is worth nothing.
 const SAMPLE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Every host has sent one by then, and whoever asked for a permit still waits.
+const NEXT_SAMPLES: Duration = Duration::from_millis(1_300);
+const LAP: Duration = Duration::from_millis(20);
 
 impl MemberService {
     /// The leader's word on a permit that the host of member `from` sent: gates of this very moment,
@@ -29,6 +34,11 @@ impl MemberService {
     pub async fn permit(&self, from: MemberId, ask: PermitRequest) -> PermitAnswer {
         let term = self.replica.opened_term().ok_or(Unavailable::NoLeader)?;
         let PermitRequest { node, permit } = ask;
+        if permit.kind == PermitKind::Restart {
+            self.cache_barrier(&node)
+                .await
+                .map_err(WriteError::Refused)?;
+        }
         let state = self.replica.state();
         let view = self
             .replica
@@ -45,6 +55,24 @@ impl MemberService {
         let deadline = Instant::now() + self.replica.timeouts().write;
         let proposed = self.replica.propose_in(term, call, deadline).await;
         proposed.map(drop)
+    }
+
+    /// Waits for the next samples where something was invalidated since the last. What is invalidated meanwhile is not
+    /// waited for: on a busy cluster that would never end.
+    async fn cache_barrier(&self, node: &NodeName) -> Result<(), Refusal> {
+        let owed = self.replica.state().head.invalidated;
+        let end = Instant::now() + NEXT_SAMPLES;
+        loop {
+            let state = self.replica.state();
+            let view = self
+                .replica
+                .evidence()
+                .view(&state, &self.replica.consensus());
+            match decision::permit::cache_barrier(&state, &view, node, owed) {
+                Err(_) if Instant::now() < end => sleep(LAP).await,
+                judged => return judged,
+            }
+        }
     }
 
     /// Sends this host's permit to whoever leads, once; the host makes a new attempt if it must.
@@ -74,7 +102,7 @@ impl MemberService {
             let evidence = self.replica.evidence();
             evidence.clock(view.term, from, ask.wall_ms);
             evidence.take(view.term, ask.node.clone(), ask.sample, ask.supports);
-            evidence.replaced(view.term, &ask.node, ask.replaced);
+            evidence.followed(view.term, &ask.node, ask.applied, ask.replaced);
         }
         SampleAnswer {
             leads,
@@ -97,6 +125,7 @@ impl MemberService {
             supports: Some(version::Supported::OURS),
             wall_ms: Some(clock::wall_ms(&self.replica.clock().now())),
             replaced: self.replaced(),
+            applied: Some(self.replica.state().head.applied),
         };
         let sent = Instant::now();
         let answer = match view.leader {

@@ -21,8 +21,8 @@ use crate::machine::refusal::Refusal;
 use crate::machine::starting::apart;
 use crate::machine::state::{Reply, State};
 use crate::machine::submission::{Position, Submission};
-use crate::plans::gates::Gate;
-use crate::plans::spec::Spec;
+use crate::machine::{no_return, preconditions};
+use crate::plans::spec::{Release, Spec};
 use crate::plans::strategy::{Order, Strategy};
 
 use super::MemberService;
@@ -78,22 +78,7 @@ pub fn foreseen(state: &State, view: &ClusterView, spec: &Spec) -> Preview {
         None => state.nodes.keys().collect(),
     };
     let strategy = &spec.strategy.clone().completed();
-    let mut cautions = attention::cautions(state, view);
-    if strategy.hard_fork {
-        let what =
-            "all nodes stop before the first one starts again: nobody is served for that while";
-        cautions.insert(0, what.to_owned());
-    }
-    for live in state.live_plans() {
-        cautions.push(format!("plan {} is live, too: they take turns", live.id));
-    }
-    match strategy.canary {
-        0 => {}
-        1 => cautions.push("after the first node it waits for your word".to_owned()),
-        count => cautions.push(format!(
-            "after the first {count} nodes it waits for your word"
-        )),
-    }
+    let mut cautions = cautions(state, view, spec.release.as_ref(), strategy);
     let nodes = order::forward(state, view, strategy.order, &names);
     let leaders = nodes.iter().any(|node| handoff::is_due(state, view, node));
     let plan = tried.plan.and_then(|id| copy.plans.get(&id));
@@ -101,10 +86,9 @@ pub fn foreseen(state: &State, view: &ClusterView, spec: &Spec) -> Preview {
         (Some(plan), Some(first)) => gates::for_update(state, view, plan, first),
         _ => Vec::new(),
     };
-    // The plan's own hours are what was asked for.
     let (later, blocked): (Vec<_>, Vec<_>) = blocked
         .into_iter()
-        .partition(|blocked| blocked.gate == Gate::Window);
+        .partition(|blocked| blocked.gate.is_asked_for());
     cautions.extend(later.into_iter().map(|blocked| blocked.detail));
     let target = plan
         .filter(|_| leaders)
@@ -121,7 +105,43 @@ pub fn foreseen(state: &State, view: &ClusterView, spec: &Spec) -> Preview {
         waves,
         blocked,
         refused: tried.refused,
+        basis: Some(preconditions::basis(state, spec.nodes.as_ref())),
     }
+}
+
+fn cautions(
+    state: &State,
+    view: &ClusterView,
+    release: Option<&Release>,
+    strategy: &Strategy,
+) -> Vec<String> {
+    let mut cautions = attention::cautions(state, view);
+    if strategy.hard_fork {
+        let what =
+            "all nodes stop before the first one starts again: nobody is served for that while";
+        cautions.insert(0, what.to_owned());
+    }
+    for live in state.live_plans() {
+        cautions.push(format!("plan {} is live, too: they take turns", live.id));
+    }
+    match strategy.canary {
+        0 => {}
+        1 => cautions.push("after the first node it waits for your word".to_owned()),
+        count => cautions.push(format!(
+            "after the first {count} nodes it waits for your word"
+        )),
+    }
+    if release.is_some_and(Release::has_no_way_back) {
+        let what = "it changes the data for good: once the first node restarts there is NO WAY BACK, and a node that fails stays down";
+        cautions.push(what.to_owned());
+    }
+    if let Some(newer) = release.and_then(|release| no_return::after(state, release)) {
+        cautions.push(format!(
+            "{} has changed the data for good: this release cannot read them, unless you have put a backup in their place",
+            newer.version
+        ));
+    }
+    cautions
 }
 
 /// As it is when no plan has a node in hand: for that another one only waits.
@@ -167,6 +187,7 @@ fn try_on(state: &mut State, view: &ClusterView, spec: &Spec) -> Tried {
         let execute = Command::ExecutePlan(ExecutePlan {
             plan,
             revision: None,
+            basis: None,
         });
         tried.refused = apply_to(state, view, execute).err();
     }

@@ -80,6 +80,9 @@ pub struct SampleAsk {
     /// How far this host has followed a replacement of the cluster's CA.
     #[serde(default)]
     pub replaced: Option<Step>,
+    /// The newest entry that this member has applied.
+    #[serde(default)]
+    pub applied: Option<u64>,
 }
 
 /// What a host learns from the leader that took its sample: whether a majority stood behind it lately.

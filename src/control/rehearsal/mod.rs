@@ -120,7 +120,11 @@ pub fn play(
     };
     stage.plan = plan;
     let revision = None;
-    stage.submit(Command::ExecutePlan(ExecutePlan { plan, revision }))?;
+    stage.submit(Command::ExecutePlan(ExecutePlan {
+        plan,
+        revision,
+        basis: None,
+    }))?;
     let began_ms = stage.now_ms;
     while !stage.is_over()? && stage.now_ms - began_ms < LONGEST_MS {
         stage.lap();

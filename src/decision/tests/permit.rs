@@ -1,10 +1,13 @@
 //! Whether a host's permit is appended: what was taken a moment ago may, until one thing is otherwise.
 
 use super::table::{Table, name};
-use crate::decision::permit::may;
+use crate::base::limits::CACHE_BARRIER_MAX;
+use crate::decision::permit::{cache_barrier, may};
 use crate::fleet::intent::{Permit, PermitKind};
+use crate::fleet::view::Heard;
 use crate::machine::refusal::Refusal;
 use crate::plans::gates::Gate;
+use crate::plans::progress::{Status, Step};
 
 /// The drain permit of the node's newest generation.
 fn asked(table: &Table, number: u64) -> Result<(), Refusal> {
@@ -76,4 +79,25 @@ fn the_begin_of_a_rollback_asks_for_databases_unless_its_node_is_unhealthy() {
     assert_eq!(asked(&table, 2), Ok(()));
     table.view.quorum_ack_age = None;
     assert_eq!(shut(&table, 2), Some(Gate::Quorum));
+}
+
+#[test]
+fn a_stop_waits_for_members_behind_an_invalidation_but_not_for_ever() {
+    let behind = || {
+        let mut table = granted(Table::of(3), 2);
+        table.view.hosts.get_mut(&name(3)).unwrap().applied = Some(6);
+        table
+    };
+    let waits =
+        |table: &Table, owed| cache_barrier(&table.state, &table.view, &name(2), owed).is_err();
+    assert!(waits(&behind(), 7) && !waits(&behind(), 6));
+    let mut silent = behind();
+    silent.view.hosts.get_mut(&name(3)).unwrap().heard = Heard::Unknown;
+    assert!(!waits(&silent, 7));
+    let mut late = behind();
+    late.state.head.clock.run_ms += CACHE_BARRIER_MAX.0 + 1;
+    assert!(waits(&late, 7), "a long drain is no wait at the barrier");
+    let step = Some(Step::Swapping);
+    late.plan().nodes.get_mut(&name(2)).unwrap().status = Status::Updating { step };
+    assert!(!waits(&late, 7));
 }

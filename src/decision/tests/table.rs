@@ -255,6 +255,7 @@ fn plan() -> Plan {
             upgrades_from: None,
             back_up_data: false,
             hard_fork: false,
+            irreversible: false,
         }),
         takes_back: None,
         asked_nodes: None::<BTreeSet<NodeName>>,
@@ -277,5 +278,8 @@ fn plan() -> Plan {
         overridden: BTreeSet::new(),
         cost: Cost::default(),
         approvals: Vec::new(),
+        epoch_fence: None,
+        past_no_return: false,
+        snapshot: None,
     }
 }

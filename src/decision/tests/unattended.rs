@@ -43,6 +43,7 @@ fn quiet(window: Option<&str>) -> Table {
                 upgrades_from: None,
                 back_up_data: false,
                 hard_fork: false,
+                irreversible: false,
             }],
             ..Metadata::default()
         },
@@ -120,6 +121,7 @@ fn an_older_cluster_takes_what_it_needs_before() {
         upgrades_from: None,
         back_up_data: false,
         hard_fork: false,
+        irreversible: false,
     });
     let proposed = table.decide().proposal.unwrap();
     table.commit(proposed);

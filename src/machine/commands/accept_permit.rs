@@ -9,6 +9,7 @@ use crate::fleet::node::Cutover;
 use crate::journal::fact::Fact;
 use crate::machine::apply::Context;
 use crate::machine::commands::{Apply, Who};
+use crate::machine::no_return;
 use crate::machine::permits::may_permit;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Reply, State};
@@ -60,6 +61,9 @@ impl Apply for AcceptPermit {
         node.open.push(permit.clone());
         if let Some(progress) = state.plan_mut(plan)?.nodes.get_mut(name) {
             progress.permitted = true;
+        }
+        if permit.kind == PermitKind::Restart {
+            no_return::pass(state.plan_mut(plan)?, context, name);
         }
         let Permit {
             generation,

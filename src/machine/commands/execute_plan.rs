@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::digest::Digest;
 use crate::base::ids::PlanId;
 use crate::machine::apply::Context;
 use crate::machine::approvals;
 use crate::machine::commands::{Apply, Class, Who};
 use crate::machine::pending::{expire_pending, has_expired};
+use crate::machine::preconditions;
 use crate::machine::refusal::Refusal;
 use crate::machine::request::check_request;
 use crate::machine::restart;
@@ -23,6 +25,9 @@ pub struct ExecutePlan {
     pub plan: PlanId,
     /// The one that was previewed.
     pub revision: Option<u64>,
+    /// What that preview rested on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub basis: Option<Digest>,
 }
 
 impl Apply for ExecutePlan {
@@ -35,7 +40,11 @@ impl Apply for ExecutePlan {
     }
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
-        let Self { plan: id, revision } = *self;
+        let Self {
+            plan: id,
+            revision,
+            basis,
+        } = *self;
         let plan = state.plan(id)?.clone();
         if plan.executed_wall_ms.is_some() && plan.status.is_live() {
             return Ok(Reply::Unchanged);
@@ -67,6 +76,10 @@ impl Apply for ExecutePlan {
             .unwrap_or_else(|| state.nodes.keys().cloned().collect());
         apart(state, plan.kind, &plan.strategy, &names)?;
         let (release, nodes) = (plan.release.as_ref(), plan.asked_nodes.as_ref());
+        preconditions::epoch_fence(state, &plan)?;
+        if basis.is_some_and(|basis| basis != preconditions::basis(state, nodes)) {
+            return Err(Refusal::PreviewOutdated);
+        }
         check_request(state, release, nodes, &plan.strategy)?;
         ready_to_start(state, &names)?;
         let targets = match plan.kind {

@@ -192,6 +192,7 @@ impl Grant {
                 rollback_target: back,
                 back_up_data: plan.backs_up_data(),
                 returns: plan.kind == Kind::Rollback,
+                irreversible: plan.is_irreversible(),
             },
             Purpose::Rollback { marked } if plan.is_rollback() => Goal::Rollback {
                 target: target()?,

@@ -42,6 +42,7 @@ impl Apply for InvalidateCache {
             let excess = epochs.len() - FLOORS_MAX;
             raise(state, epochs.get(excess).copied().unwrap_or(epoch));
         }
+        state.head.invalidated = context.position.index;
         context.facts.push(Fact::CacheInvalidated { keys, epoch });
         Ok(Reply::Done)
     }

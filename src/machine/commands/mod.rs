@@ -43,6 +43,7 @@ pub mod leave_revoked;
 pub mod lift_quarantine;
 pub mod lose_quorum;
 pub mod move_node;
+pub mod note_backup;
 pub mod note_cut_off;
 pub mod observe;
 pub mod open_membership;
@@ -185,6 +186,7 @@ commands! {
     invalidate_cache::InvalidateCache,
     propose_snapshot::ProposeSnapshot,
     approve_snapshot::ApproveSnapshot,
+    note_backup::NoteBackup,
     abort_snapshot::AbortSnapshot,
     prune_journal::PruneJournal,
     restore_records::RestoreRecords,

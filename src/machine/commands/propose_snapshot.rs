@@ -1,10 +1,12 @@
 //! Somebody wants to know, and to be able to prove, what the cluster's records are now.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use crate::base::digest::Digest;
-use crate::base::ids::SnapshotId;
-use crate::base::limits::{SNAPSHOT_WAIT_MAX, SNAPSHOTS_WAITING_MAX};
+use crate::base::ids::{NodeName, SnapshotId};
+use crate::base::limits::{DATABASE_BACKUP_MAX, SNAPSHOT_WAIT_MAX, SNAPSHOTS_WAITING_MAX};
 use crate::journal::fact::Fact;
 use crate::machine::apply::Context;
 use crate::machine::commands::{Apply, Who};
@@ -18,6 +20,9 @@ pub struct ProposeSnapshot {
     pub epoch: Option<u64>,
     /// What the records must be.
     pub expected: Option<Digest>,
+    /// Of these nodes: each makes a backup before the fence goes up.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub databases: BTreeSet<NodeName>,
 }
 
 impl Apply for ProposeSnapshot {
@@ -54,6 +59,10 @@ impl ProposeSnapshot {
         if epoch <= newest {
             return Err(Refusal::OldEpoch { epoch, newest });
         }
+        let patience = match self.databases.is_empty() {
+            true => SNAPSHOT_WAIT_MAX,
+            false => DATABASE_BACKUP_MAX,
+        };
         state.head.next_snapshot += 1;
         let snapshot = Snapshot {
             id: SnapshotId(state.head.next_snapshot),
@@ -64,9 +73,14 @@ impl ProposeSnapshot {
             proposed_wall_ms: state.head.clock.wall_ms,
             ended_wall_ms: None,
             found: Default::default(),
+            backups: self
+                .databases
+                .iter()
+                .map(|node| (node.clone(), None))
+                .collect(),
             // It begins with this very entry where nothing is in its way.
             status: Status::Waiting {
-                until_run_ms: state.run_ms().saturating_add(SNAPSHOT_WAIT_MAX.0),
+                until_run_ms: state.run_ms().saturating_add(patience.0),
             },
         };
         context.facts.push(Fact::SnapshotProposed {
@@ -77,6 +91,7 @@ impl ProposeSnapshot {
         let id = snapshot.id;
         state.snapshots.insert(snapshot);
         state.head.snapshot_identity_epoch = state.head.identity_epoch;
+        state.head.snapshot_plan = state.head.next_plan;
         Ok(id)
     }
 }

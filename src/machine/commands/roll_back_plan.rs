@@ -9,6 +9,7 @@ use crate::machine::apply::Context;
 use crate::machine::commands;
 use crate::machine::commands::{Apply, Who};
 use crate::machine::edges::{operator_changed, turn_by_hand, wrong};
+use crate::machine::no_return;
 use crate::machine::refusal::Refusal;
 use crate::machine::request::check_budget;
 use crate::machine::starting::{add, apart, lead_to, ready_to_start, start};
@@ -101,6 +102,7 @@ pub fn take_back(
         let plan = old.id;
         return Err(Refusal::TookBack { plan, update });
     }
+    no_return::check(old)?;
     let mut targets = targets(state, old);
     targets.retain(|name, _| only.is_none_or(|only| only.contains(name)));
     let names: BTreeSet<NodeName> = targets.keys().cloned().collect();
@@ -114,6 +116,7 @@ pub fn take_back(
         allow_downgrade: true,
         canary: 0,
         window: None,
+        snapshot: false,
         ..old.strategy.clone()
     };
     if check_budget(state, &strategy).is_err() {
@@ -152,7 +155,7 @@ pub fn newest_update(state: &State) -> Option<&Plan> {
 /// nothing running, what would be started; and where neither is known, what the plan says.
 pub fn targets(state: &State, old: &Plan) -> BTreeMap<NodeName, Binary> {
     let goes_back = |(name, progress): (&NodeName, &Progress)| {
-        let node = state.nodes.get(name)?;
+        let node = state.nodes.get(name).filter(|_| !old.past_no_return)?;
         let target = progress.rollback_target.clone()?;
         let put_there = old.target_of(name)?;
         let is_on_it = match node.database.digest.or(node.database.installed) {

@@ -89,6 +89,7 @@ pub fn reasons(state: &State, repository: &Repository, release: &Release) -> Vec
         cohort: advice.and_then(|advice| advice.cohort.as_deref()),
         not_before_unix_ms: advice.and_then(|advice| advice.not_before_wall_ms),
         hard_fork: release.hard_fork,
+        irreversible: release.has_no_way_back(),
         approvals: 0,
         takes_ms: takes.map_or(0, |takes| takes.0),
         now_unix_ms: state.head.clock.wall_ms,

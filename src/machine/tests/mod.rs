@@ -14,6 +14,8 @@ mod admins;
 mod grants;
 
 mod permits;
+#[cfg(test)]
+mod preconditions;
 
 mod quarantine;
 

@@ -59,6 +59,7 @@ fn a_plan_is_executed_once_and_beside_no_other() {
     let revised = log.again().order(Command::ExecutePlan(ExecutePlan {
         plan: PLAN,
         revision: given,
+        basis: None,
     }));
     assert!(matches!(revised, Err(Refusal::RevisionMismatch { .. })));
     log.order(execute()).unwrap();
@@ -66,6 +67,7 @@ fn a_plan_is_executed_once_and_beside_no_other() {
     let second = log.order(Command::ExecutePlan(ExecutePlan {
         plan: PlanId(2),
         revision: None,
+        basis: None,
     }));
     assert_eq!(second, Err(Refusal::PlanLive { plan: PLAN }));
     log.order(Command::CancelPlan(CancelPlan { plan: PLAN }))

@@ -301,6 +301,7 @@ pub fn release() -> Release {
         upgrades_from: None,
         back_up_data: false,
         hard_fork: false,
+        irreversible: false,
     }
 }
 
@@ -317,6 +318,7 @@ pub fn execute() -> Command {
     Command::ExecutePlan(ExecutePlan {
         plan: PLAN,
         revision: None,
+        basis: None,
     })
 }
 

@@ -20,6 +20,7 @@ fn propose(log: &mut Log, expected: Option<Digest>) -> SnapshotId {
     let propose = ProposeSnapshot {
         epoch: None,
         expected,
+        databases: Default::default(),
     };
     match log.order(Command::ProposeSnapshot(propose)) {
         Ok(Reply::Snapshot { id }) => id,

@@ -86,7 +86,11 @@ impl Client {
                 0..=4 => ("cancel", Command::CancelPlan(CancelPlan { plan: id })),
                 _ => (
                     "execute",
-                    Command::ExecutePlan(ExecutePlan { plan: id, revision }),
+                    Command::ExecutePlan(ExecutePlan {
+                        plan: id,
+                        revision,
+                        basis: None,
+                    }),
                 ),
             };
             return self.say(id, event, command).await;

@@ -142,5 +142,6 @@ pub fn shelve(hosts: &mut Hosts, random: &mut Random, number: u64, bad: bool) ->
         upgrades_from: None,
         back_up_data: false,
         hard_fork: false,
+        irreversible: false,
     }
 }

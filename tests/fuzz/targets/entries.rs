@@ -72,7 +72,11 @@ fn aftermath(mut state: State, moment: &Moment) -> Result<(), String> {
     let revision = None;
     let commands = [
         own.command.clone(),
-        Command::ExecutePlan(ExecutePlan { plan, revision }),
+        Command::ExecutePlan(ExecutePlan {
+            plan,
+            revision,
+            basis: None,
+        }),
         Command::Tick(Tick { previous_ms: 1 }),
         Command::LoseQuorum(LoseQuorum { plan, lost }),
         Command::Tick(Tick { previous_ms: 1 }),

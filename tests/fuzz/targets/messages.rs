@@ -154,6 +154,7 @@ fn samples() -> Vec<Vec<u8>> {
             supports: Some(Supported::OURS),
             wall_ms: Some(1_795_000_000_000),
             replaced: None,
+            applied: None,
         }),
     ));
     samples.extend([tagged(13, joining()), tagged(15, certifying())]);

@@ -228,6 +228,7 @@ impl Small {
             upgrades_from: None,
             back_up_data: false,
             hard_fork: false,
+            irreversible: false,
         };
         let spec = Spec {
             release: Some(release),
@@ -240,6 +241,7 @@ impl Small {
         let execute = Command::ExecutePlan(ExecutePlan {
             plan: PLAN,
             revision: None,
+            basis: None,
         });
         self.append(admin, execute);
         self.quietly(|small| {

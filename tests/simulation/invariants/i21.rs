@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 
 use aegis_updates::base::digest::Digest;
 use aegis_updates::base::ids::{NodeName, PlanId};
-use aegis_updates::machine::commands::{Command, RollBackPlan};
+use aegis_updates::machine::commands::{Command, Grant, RollBackPlan};
 use aegis_updates::machine::refusal::Refusal;
 use aegis_updates::machine::state::{Reply, State};
+use aegis_updates::plans::gates::Gate;
 use aegis_updates::plans::plan::Plan;
 
 use crate::oracle::Step;
@@ -24,8 +25,41 @@ pub fn judge(step: &Step<'_>) -> Result<(), String> {
             let plan = step.after.plans.get(plan);
             plan.map_or(Ok(()), |plan| left(step.after, plan, nodes.as_ref()))
         }
+        (Command::Grant(grant), Ok(_)) => granted(step.after, grant),
+        (Command::RollBackPlan(back), Err(Refusal::PastNoReturn { .. })) => {
+            let plan = &step.after.plans[&back.plan];
+            match plan.is_irreversible() && plan.nodes.values().any(|node| node.permitted) {
+                true => Ok(()),
+                false => Err(format!("{} could go back, and is refused", plan.id)),
+            }
+        }
         _ => Ok(()),
     }
+}
+
+/// The backups that a plan asks for are there before it takes a node.
+fn granted(state: &State, grant: &Grant) -> Result<(), String> {
+    let Some(plan) = state
+        .plans
+        .get(&grant.plan)
+        .filter(|plan| plan.goes_forward())
+    else {
+        return Ok(());
+    };
+    let is_taken = |id| {
+        let known = state.snapshots.get(&id);
+        known.is_none_or(|known| !known.is_open() && known.backups.values().all(Option::is_some))
+    };
+    if plan.strategy.snapshot
+        && !plan.overridden.contains(&Gate::Snapshot)
+        && !plan.snapshot.is_some_and(is_taken)
+    {
+        return Err(format!(
+            "{} takes {} before its backups",
+            plan.id, grant.node
+        ));
+    }
+    Ok(())
 }
 
 /// No node goes to an older version without permission.
@@ -83,4 +117,12 @@ pub fn can_go_back(backups: &BTreeSet<Digest>, target: Digest) -> Result<(), Str
         return Ok(());
     }
     Err(format!("{} is not kept to go back to", target.short()))
+}
+
+/// A host installs a program that reads data up to one form. Nobody has a copy of its data in an older one.
+pub fn can_read(reads: u8, data: u8) -> Result<(), String> {
+    match reads >= data {
+        true => Ok(()),
+        false => Err("it goes back past the point of no return".to_owned()),
+    }
 }

@@ -18,6 +18,7 @@ fn asked(version: &str, allow_downgrade: bool) -> Command {
             upgrades_from: None,
             back_up_data: false,
             hard_fork: false,
+            irreversible: false,
         }),
         drain_ms: None,
         nodes: None,
@@ -47,6 +48,7 @@ fn a_downgrade_without_permission_is_refused_at_create_and_at_execute() {
     let execute = Command::ExecutePlan(ExecutePlan {
         plan,
         revision: None,
+        basis: None,
     });
     let refused = by_the_leader(&mut state, execute);
     assert!(older(&refused), "{refused:?}");

@@ -285,6 +285,23 @@ impl World {
             .say(now, format_args!("{name} swapped to {}", digest.short()));
         let alone = self.member(id).agent.disk.alone.is_some();
         self.truth.swapped(id, generation, digest, alone);
+        let member = self.member(id);
+        let goes_back = alone
+            || member
+                .agent
+                .disk
+                .work
+                .as_ref()
+                .is_some_and(|work| work.goes_back());
+        if goes_back && self.setting.asked.iter().any(|asked| asked.irreversible) {
+            let reads = self
+                .setting
+                .shelf
+                .get(&digest)
+                .map_or(0, |release| release.form);
+            let judged = i21::can_read(reads, member.host.form);
+            self.truth.judged("I21", id, judged);
+        }
         Ok(Gave::Nothing)
     }
 

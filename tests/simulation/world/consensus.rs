@@ -204,6 +204,7 @@ impl World {
             self.oracle.times.tick_took(took_ms, now);
         }
         self.wake_agent(id);
+        self.back_up_database(id);
         for (snapshot, digest) in found {
             self.approve_snapshot(id, snapshot, digest);
         }

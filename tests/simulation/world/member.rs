@@ -211,6 +211,7 @@ impl Lead {
                 .map(|(_, serves)| serves),
             served_ago: known.served_ms.map(since),
             replaced: None,
+            applied: None,
         }
     }
 }

@@ -40,7 +40,11 @@ impl World {
             }
             return self.says(
                 "execute",
-                Command::ExecutePlan(ExecutePlan { plan, revision }),
+                Command::ExecutePlan(ExecutePlan {
+                    plan,
+                    revision,
+                    basis: None,
+                }),
             );
         }
         let made = state.plans.len();

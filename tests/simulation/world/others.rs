@@ -10,8 +10,8 @@ use aegis_updates::base::digest::Digest;
 use aegis_updates::base::ids::{MemberId, NodeName, SnapshotId};
 use aegis_updates::machine::approvals;
 use aegis_updates::machine::commands::{
-    ApprovePlan, ApproveSnapshot, ChangeSettings, Command, CreateToken, ExecutePlan,
-    InvalidateCache, KeepMetadata, ProposeSnapshot, PruneJournal, TrustRepository,
+    AdvanceEpoch, ApprovePlan, ApproveSnapshot, ChangeSettings, Command, CreateToken, ExecutePlan,
+    InvalidateCache, KeepMetadata, NoteBackup, ProposeSnapshot, PruneJournal, TrustRepository,
 };
 use aegis_updates::plans::approval::statement;
 use aegis_updates::plans::plan::{Plan, Status};
@@ -65,8 +65,13 @@ impl World {
                 let propose = ProposeSnapshot {
                     epoch: None,
                     expected: None,
+                    databases: Default::default(),
                 };
                 self.says("propose a snapshot", Command::ProposeSnapshot(propose));
+            }
+            (_, _, _) if self.setting.strategy.hard_fork && chance.percent(10) => {
+                let from = self.oracle.state.head.identity_epoch;
+                self.says("advance the epoch", AdvanceEpoch { from }.into());
             }
             _ => {}
         }
@@ -83,7 +88,11 @@ impl World {
         let waits = |plan: &&Plan| plan.status == Status::Pending && plan.asked_nodes.is_some();
         if let Some(pending) = state.plans.open().find(waits) {
             let (plan, revision) = (pending.id, None);
-            return Some(Command::ExecutePlan(ExecutePlan { plan, revision }));
+            return Some(Command::ExecutePlan(ExecutePlan {
+                plan,
+                revision,
+                basis: None,
+            }));
         }
         let others = state.live_plans().flat_map(|plan| plan.nodes.keys());
         let others: Vec<&NodeName> = others.collect();
@@ -115,6 +124,36 @@ impl World {
             found,
         });
         self.append(leader, Principal::Member { member: id }, None, command);
+    }
+
+    /// Where a snapshot waits for it. It takes a few entries, and fails while the database is ill.
+    pub fn back_up_database(&mut self, id: MemberId) {
+        let member = self.member(id);
+        let node = member.name.clone();
+        let due = member
+            .state
+            .snapshots
+            .open()
+            .find(|known| known.awaits_backup_of(&node));
+        let Some(snapshot) = due
+            .map(|known| known.id)
+            .filter(|_| Random::new(self.now).percent(50))
+        else {
+            return;
+        };
+        let made = match member.host.is_healthy(self.now) {
+            true => Ok(format!("backup-{}", self.now)),
+            false => Err("no answer".to_owned()),
+        };
+        if let Some(leader) = self.log.leader.filter(|leader| self.is_awake(*leader)) {
+            let command = NoteBackup {
+                snapshot,
+                node,
+                made,
+            }
+            .into();
+            self.append(leader, Principal::Member { member: id }, None, command);
+        }
     }
 
     /// By an export that ends with the newest snapshot.

@@ -13,6 +13,7 @@ fn update() -> Goal {
         rollback_target: old(),
         back_up_data: true,
         returns: false,
+        irreversible: false,
     }
 }
 
@@ -35,6 +36,7 @@ fn what_ran_before_starts_as_it_ran_then() {
             rollback_target: old(),
             back_up_data: false,
             returns,
+            irreversible: false,
         });
         assert!(matches!(rig.finish(), Answer::Updated { .. }));
         let plan = PlanId(1);

@@ -31,6 +31,7 @@ fn another_version_at_the_last_moment_is_a_wrong_version_and_no_want_of_health()
         rollback_target: old(),
         back_up_data: false,
         returns: false,
+        irreversible: false,
     });
     while rig.host.ledger.step() != Some(Step::Verifying) {
         rig.pass(250);

@@ -90,6 +90,7 @@ fn anew() -> Goal {
         rollback_target: old(),
         back_up_data: false,
         returns: false,
+        irreversible: false,
     }
 }
 

@@ -39,6 +39,7 @@ pub fn update() -> Goal {
         rollback_target: old(),
         back_up_data: false,
         returns: false,
+        irreversible: false,
     }
 }
 

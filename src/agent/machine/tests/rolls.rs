@@ -281,6 +281,7 @@ fn health_without_the_expected_version_is_no_health() {
         rollback_target: old(),
         back_up_data: false,
         returns: false,
+        irreversible: false,
     });
     let answer = rig.finish();
     assert!(
@@ -301,6 +302,7 @@ fn version_with_v_or_build_metadata_is_the_expected_one() {
             rollback_target: old(),
             back_up_data: false,
             returns: false,
+            irreversible: false,
         });
         let answer = rig.finish();
         assert!(

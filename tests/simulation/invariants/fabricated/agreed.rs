@@ -92,12 +92,14 @@ fn i19_a_write_behind_the_fence_and_a_fence_that_stays_up() {
                 index,
                 until_run_ms,
             },
+            backups: Default::default(),
         });
     };
     let plan = PlanId(1);
     let write = Command::ExecutePlan(ExecutePlan {
         plan,
         revision: None,
+        basis: None,
     });
     let stop = Command::PausePlan(PausePlan { plan });
     fenced(&mut state, 9);

@@ -35,6 +35,7 @@ fn granted(world: &World) -> (State, Permit) {
             rollback_target,
             back_up_data: false,
             returns: false,
+            irreversible: false,
         },
         deadlines: Default::default(),
         granted: None,
@@ -205,6 +206,7 @@ fn i21_a_downgrade_without_permission_and_a_way_back_that_is_refused_or_gone() {
     let execute = Command::ExecutePlan(ExecutePlan {
         plan: id,
         revision: None,
+        basis: None,
     });
     let made = Ok(Reply::Plan { id, revision: 1 });
     assert_eq!(judge(&state, &execute, &made), Ok(()));

@@ -1,0 +1,178 @@
+//! `rollback`: which update is meant, what is asked before, and the way back to its end.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::exit::{Exit, Failure};
+use super::roll::with_cautions;
+use super::say::note;
+use super::{Done, Session, confirm, watch};
+use crate::api::plan::PlanStatus;
+use crate::api::plans::{RollBack, ShownPlan};
+use crate::api::summary::{NewestUpdate, Summary, Verdict};
+use crate::base::duration::told;
+use crate::base::ids::NodeName;
+use crate::client::Error;
+use crate::decision::waiting::{Wait, WaitKind};
+
+/// How long the way back waits for a host that still works on its node.
+const BUSY_MAX: Duration = Duration::from_secs(300);
+const AGAIN: Duration = Duration::from_secs(1);
+
+/// Of a named plan, else of the newest update. Typed again it shows the way back that runs.
+pub(super) async fn rollback(session: &Session, named: Option<String>) -> Done {
+    let summary: Summary = session.client.get("/summary").await?;
+    let is_meant = |update: &&NewestUpdate| {
+        let named = named.as_ref();
+        named.is_none_or(|named| *named == update.plan.to_string())
+    };
+    let meant = summary.newest_update.as_ref().filter(is_meant);
+    one_is_meant(&summary, meant.filter(|_| named.is_none()))?;
+    let id = match (meant, named.as_ref()) {
+        (None, Some(id)) => {
+            let ShownPlan { plan, .. } = session.client.get(&format!("/plans/{id}")).await?;
+            if let Some(left) = plan.takes_back {
+                let what = format!(
+                    "{id} took {left} back: to go forward again, `aegis-updates roll VERSION`"
+                );
+                return Err(Failure::usage(what));
+            }
+            let what = plan.version.as_ref();
+            let what =
+                what.map_or_else(String::new, |version| format!(", which brought {version}"));
+            confirm::agree(session, &format!("Take back what plan {id} did{what}?"))?;
+            id.clone()
+        }
+        (None, None) => return Err(Failure::usage("no update has changed a node yet")),
+        // It is refused, with the reason: there is nothing to ask.
+        (Some(update), _) if update.past_no_return => update.plan.to_string(),
+        (Some(update), _) => {
+            let question = way_back(&summary, update);
+            if let Some(taking) = summary.way_back() {
+                note!("{question}");
+                if summary
+                    .progress
+                    .is_none_or(|progress| progress.plan != taking)
+                {
+                    return Ok(Exit::Reached);
+                }
+                return watch::watch(session, &taking.to_string(), PlanStatus::RolledBack).await;
+            }
+            confirm::agree(session, &question)?;
+            update.plan.to_string()
+        }
+    };
+    let path = format!("/plans/{id}/rollback");
+    let until = Instant::now() + BUSY_MAX;
+    let (mut told, mut again) = (String::new(), false);
+    loop {
+        // Of a final plan another one, which does it, is answered.
+        let back = |_: &_| PlanStatus::RolledBack;
+        let done = watch::act(session, &path, &RollBack::default(), back).await;
+        // The way back of a live plan leaves out a node that was skipped before. Once the plan has ended, it is taken too.
+        if matches!(done, Ok(Exit::PlanFailed)) && !again && is_left(session, &id).await {
+            note!("not every node is back yet: the others follow");
+            again = true;
+            continue;
+        }
+        let why = match &done {
+            Err(Failure::Client(Error::Refused(refused))) if refused.is_not_ready() => {
+                refused.body.error.clone()
+            }
+            _ => return done,
+        };
+        if Instant::now() >= until {
+            return done;
+        }
+        if why != told {
+            note!("{why}; the way back begins as soon as that has changed");
+            told = why;
+        }
+        sleep(AGAIN).await;
+    }
+}
+
+/// While something else is rolled than the newest update, nobody can guess what is to go back.
+fn one_is_meant(summary: &Summary, update: Option<&NewestUpdate>) -> Result<(), Failure> {
+    let Some(update) = update else {
+        return Ok(());
+    };
+    let live = summary.progress.iter().map(|progress| &progress.plan);
+    let mut others = live
+        .chain(&summary.beside)
+        .filter(|live| **live != update.plan && Some(**live) != update.taken_back_by);
+    match others.next() {
+        None => Ok(()),
+        Some(other) => Err(Failure::usage(format!(
+            "{other} is live, too. Say what is to be taken back: `aegis-updates rollback {other}`, or `aegis-updates \
+             rollback {}`, which brought {}",
+            update.plan, update.to
+        ))),
+    }
+}
+
+/// Some node still runs what this update brought.
+async fn is_left(session: &Session, id: &str) -> bool {
+    let summary: Result<Summary, _> = session.client.get("/summary").await;
+    let update = summary.ok().and_then(|summary| summary.newest_update);
+    update.is_some_and(|update| update.plan.to_string() == id && !update.back.is_empty())
+}
+
+/// What `rollback` asks; or, of an update that was taken back already, that there is nothing to ask.
+pub fn way_back(summary: &Summary, update: &NewestUpdate) -> String {
+    let (to, from) = (&update.to, &update.from);
+    let at_work = summary.progress.map(|progress| progress.plan);
+    match summary.way_back() {
+        Some(taking) if at_work == Some(taking) => {
+            return format!("{to} is being taken back already, by {taking}");
+        }
+        Some(taking) => {
+            return format!(
+                "{to} was taken back already, by {taking}; for an earlier update name its plan: `aegis-updates plan list`"
+            );
+        }
+        None => {}
+    }
+    if update.back.is_empty() {
+        return format!("Take back {to} ({}), which no node runs yet?", update.plan);
+    }
+    let nodes: Vec<&str> = update.back.iter().map(NodeName::as_str).collect();
+    let (nodes, takes) = (nodes.join(", "), told(update.back_takes_ms));
+    // Going back is the answer to what is wrong with the cluster as a whole.
+    let is_of_node = |wait: &Wait| {
+        let mut nodes = summary.nodes.iter();
+        nodes.any(|node| wait.subject.as_deref() == Some(node.node.as_str()))
+    };
+    let pressing = summary.waits.iter();
+    let pressing = pressing.filter(|wait| wait.kind == WaitKind::NeedsPerson && is_of_node(wait));
+    let mut cautions: Vec<String> = pressing.map(|wait| wait.detail.clone()).collect();
+    if !update.gives_up_writes_on.is_empty() {
+        let nodes: Vec<&str> = update
+            .gives_up_writes_on
+            .iter()
+            .map(NodeName::as_str)
+            .collect();
+        cautions.push(format!(
+            "{to} changed the form of the data: what clients wrote on {} since the update is given up",
+            nodes.join(", ")
+        ));
+    }
+    if let Some(why) = &update.back_to_revoked {
+        cautions.push(format!("{from}: {why}"));
+    }
+    if summary.verdict == Verdict::Starting {
+        cautions.push(summary.headline.clone());
+    }
+    let stay = summary
+        .nodes
+        .iter()
+        .filter(|node| node.version.as_ref() == Some(to) && !update.back.contains(&node.node));
+    let stay: Vec<&str> = stay.map(|node| node.node.as_str()).collect();
+    if !stay.is_empty() && !nodes.is_empty() {
+        let stay = stay.join(", ");
+        cautions.push(format!("{stay} got {to} by another update, and keeps it"));
+    }
+    let question = format!("Go back from {to} to {from} on {nodes}? It takes about {takes}.");
+    with_cautions(question, &cautions)
+}

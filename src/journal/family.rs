@@ -1,0 +1,51 @@
+//! The seven families of maintenance facts, by which programs outside choose what they follow.
+
+use clap::ValueEnum;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::fact::Fact;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema, ValueEnum)]
+#[value(rename_all = "verbatim")]
+pub enum Family {
+    SnapshotProposed,
+    SnapshotCompleted,
+    CacheInvalidated,
+    ReleaseDistribution,
+    ReleasePolicy,
+    UpgradeExecution,
+    AdminReplacement,
+}
+
+impl Family {
+    /// `None`: it is about members, tokens or the journal itself.
+    pub fn of(fact: &Fact) -> Option<Self> {
+        Some(match fact {
+            Fact::SnapshotProposed { .. }
+            | Fact::DatabaseBackedUp { .. }
+            | Fact::SnapshotAborted { .. } => Self::SnapshotProposed,
+            Fact::SnapshotCompleted { .. } | Fact::SnapshotCompared { .. } => {
+                Self::SnapshotCompleted
+            }
+            Fact::CacheInvalidated { .. } => Self::CacheInvalidated,
+            Fact::MetadataKept { .. }
+            | Fact::ReleaseDeclared { .. }
+            | Fact::BuildersDisagree { .. }
+            | Fact::Quarantined { .. }
+            | Fact::QuarantineLifted { .. } => Self::ReleaseDistribution,
+            Fact::RepositoryTrusted { .. }
+            | Fact::RollsScheduled { .. }
+            | Fact::SettingsChanged { .. }
+            | Fact::RollsHeld { .. }
+            | Fact::HoldReleased { .. }
+            | Fact::ScopeKept { .. }
+            | Fact::ScopeDropped { .. } => Self::ReleasePolicy,
+            Fact::AdminReplaced { .. } => Self::AdminReplacement,
+            Fact::Permitted { .. } | Fact::Reverted { .. } | Fact::SlotFreed { .. } => {
+                Self::UpgradeExecution
+            }
+            other => other.about().0.map(|_plan| Self::UpgradeExecution)?,
+        })
+    }
+}

@@ -1,0 +1,56 @@
+//! A host says that its database made the backup that a snapshot asks for, or why it did not.
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::ids::{NodeName, SnapshotId};
+use crate::base::limits::REASON_LENGTH_MAX;
+use crate::journal::fact::Fact;
+use crate::machine::apply::Context;
+use crate::machine::commands::{Apply, Who};
+use crate::machine::refusal::Refusal;
+use crate::machine::snapshots;
+use crate::machine::state::{Reply, State};
+use crate::snapshots::Status;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NoteBackup {
+    pub snapshot: SnapshotId,
+    pub node: NodeName,
+    /// What the database calls it.
+    pub made: Result<String, String>,
+}
+
+impl Apply for NoteBackup {
+    fn who(&self) -> Who<'_> {
+        Who::Host(&self.node)
+    }
+
+    fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        let Self {
+            snapshot,
+            node,
+            made,
+        } = self.clone();
+        let known = state.snapshots.get(&snapshot);
+        let Some(mut known) = known.filter(|known| known.awaits_backup_of(&node)).cloned() else {
+            return Ok(Reply::Unchanged);
+        };
+        let short = |text: String| text.chars().take(REASON_LENGTH_MAX).collect::<String>();
+        match made.map(short).map_err(short) {
+            Ok(backup) => {
+                known.backups.insert(node.clone(), Some(backup.clone()));
+                state.snapshots.insert(known);
+                context.facts.push(Fact::DatabaseBackedUp {
+                    snapshot,
+                    node,
+                    backup,
+                });
+            }
+            Err(why) => {
+                let why = format!("the database of {node} made no backup: {why}");
+                snapshots::end(state, context, &known, Status::Aborted { why });
+            }
+        }
+        Ok(Reply::Done)
+    }
+}

@@ -1,0 +1,104 @@
+//! What a plan rests on until its first node is taken: the cluster that was previewed, the identity epoch in which it was
+//! made, and a snapshot with the databases' backups.
+
+use std::collections::BTreeSet;
+
+use super::apply::Context;
+use super::commands::ProposeSnapshot;
+use super::edges::move_plan;
+use super::held;
+use super::refusal::Refusal;
+use super::state::State;
+use crate::base::digest::Digest;
+use crate::base::ids::NodeName;
+use crate::journal::words::names;
+use crate::plans::gates::{BlockedGate, Gate};
+use crate::plans::plan::Plan;
+use crate::plans::progress;
+use crate::snapshots::Status;
+
+/// Digest of which nodes there are, and of what those run that are `asked` for. Health is no part of it: gates judge that.
+pub fn basis(state: &State, asked: Option<&BTreeSet<NodeName>>) -> Digest {
+    let mut bytes = Vec::new();
+    for (name, node) in &state.nodes {
+        bytes.extend(format!("\n{name} {} ", node.member).bytes());
+        let runs = node.database.digest.or(node.database.installed);
+        if let Some(runs) = runs.filter(|_| asked.is_none_or(|asked| asked.contains(name))) {
+            bytes.extend(runs.as_bytes());
+        }
+    }
+    Digest::of(&bytes)
+}
+
+/// A hard fork is approved for three nodes, and waits for its hours. A fourth joins, on the old release: it would run on
+/// beside the new one. Or the administrator who arranged it is replaced. Neither is what anybody said yes to.
+pub const fn epoch_fence(state: &State, plan: &Plan) -> Result<(), Refusal> {
+    let now = state.head.identity_epoch;
+    match plan.epoch_fence {
+        Some(made) if made != now => Err(Refusal::EpochFenced {
+            plan: plan.id,
+            made,
+            now,
+        }),
+        _ => Ok(()),
+    }
+}
+
+/// Shut until the plan's snapshot is taken.
+pub fn snapshot_gate(state: &State, plan: &Plan) -> Result<(), BlockedGate> {
+    let detail = match plan.snapshot.map(|id| state.snapshots.get(&id)) {
+        None if plan.strategy.snapshot => {
+            "each database makes a backup before the first node is taken".to_owned()
+        }
+        Some(Some(known)) if !matches!(known.status, Status::Committed { .. }) => {
+            let missing: Vec<NodeName> = known.without_backup().cloned().collect();
+            match missing.is_empty() {
+                true => format!("snapshot {} is not taken yet", known.id),
+                false => format!("no backup yet of {}", names(&missing)),
+            }
+        }
+        // One that is forgotten was taken: the plan keeps none that was given up.
+        _ => return Ok(()),
+    };
+    Err(BlockedGate::new(Gate::Snapshot, detail))
+}
+
+/// As late as possible, so that the backups are young. If it fails the plan pauses, and tries anew when it is resumed.
+pub fn take_snapshot(
+    state: &mut State,
+    context: &mut Context<'_>,
+    plan: &Plan,
+) -> Result<(), Refusal> {
+    if !plan.strategy.snapshot || plan.overridden.contains(&Gate::Snapshot) {
+        return Ok(());
+    }
+    if let Some(id) = plan.snapshot {
+        let Some(Status::Aborted { why }) =
+            state.snapshots.get(&id).map(|known| known.status.clone())
+        else {
+            return Ok(());
+        };
+        state.plan_mut(plan.id)?.snapshot = None;
+        return move_plan(state, context, plan.id, |plan| {
+            plan.pause(false)?;
+            plan.detail = Some(format!("its snapshot was not taken: {why}"));
+            Ok(())
+        });
+    }
+    let staged = plan
+        .nodes
+        .iter()
+        .filter(|(_, node)| node.status == progress::Status::Staged);
+    let databases: BTreeSet<NodeName> = staged.map(|(name, _)| name.clone()).collect();
+    let is_due =
+        plan.goes_forward() && plan.all_staged() && held::told_to_wait(state, plan).is_ok();
+    if is_due && !databases.is_empty() {
+        let proposal = ProposeSnapshot {
+            databases,
+            ..ProposeSnapshot::default()
+        };
+        let id = proposal.open(state, context, format!("plan {}", plan.id))?;
+        state.plan_mut(plan.id)?.snapshot = Some(id);
+    }
+    Ok(())
+}

@@ -1,0 +1,184 @@
+//! What a plan rests on before its first node, and its point of no return.
+
+use super::rig::{Log, PLAN, execute, healthy, name, new, spec};
+use crate::base::ids::{PlanId, SnapshotId};
+use crate::base::limits::{RECENT_PLANS_KEPT, SNAPSHOT_EVERY_PLANS};
+use crate::fleet::intent::PermitKind;
+use crate::machine::commands::{
+    AdvanceEpoch, ApproveSnapshot, CancelPlan, Command, ExecutePlan, LoseQuorum, NoteBackup,
+    Purpose, ResumePlan, RollBackPlan,
+};
+use crate::machine::preconditions::basis;
+use crate::machine::refusal::Refusal;
+use crate::machine::snapshots::fence;
+use crate::plans::gates::Gate;
+use crate::plans::plan::{Direction, Status};
+use crate::plans::strategy::Strategy;
+
+fn members_agree(log: &mut Log) {
+    let Some(snapshot) = fence(&log.state).map(|fenced| fenced.id) else {
+        return;
+    };
+    for number in 1..=2 {
+        let (node, found) = (name(number), new().digest);
+        log.member_says(
+            number,
+            ApproveSnapshot {
+                snapshot,
+                node,
+                found,
+            }
+            .into(),
+        )
+        .unwrap();
+    }
+}
+
+#[test]
+fn no_node_is_taken_before_every_backup_and_a_failed_one_pauses() {
+    let mut log = Log::rolling(
+        3,
+        Strategy {
+            snapshot: true,
+            ..Strategy::default()
+        },
+    );
+    let says = |log: &mut Log, snapshot, number, made| {
+        let note = NoteBackup {
+            snapshot: SnapshotId(snapshot),
+            node: name(number),
+            made,
+        };
+        log.member_says(number, note.into()).unwrap();
+        members_agree(log);
+        log.shut(log.grant(2, Purpose::Update, &[]))
+    };
+    says(&mut log, 1, 3, Err("no room".to_owned()));
+    assert!(
+        log.plan()
+            .detail
+            .as_ref()
+            .unwrap()
+            .ends_with("n3 made no backup: no room")
+    );
+    log.order(
+        ResumePlan {
+            plan: PLAN,
+            direction: None,
+        }
+        .into(),
+    )
+    .unwrap();
+    for (snapshot, number) in [(2, 1), (2, 2), (1, 3)] {
+        assert_eq!(
+            says(&mut log, snapshot, number, Ok("b".to_owned())),
+            Some(Gate::Snapshot)
+        );
+    }
+    assert_eq!(says(&mut log, 2, 3, Ok("b".to_owned())), None);
+    log.update(2);
+}
+
+#[test]
+fn a_hard_fork_begins_in_the_epoch_in_which_it_was_made_or_not_at_all() {
+    let fork = || Strategy {
+        hard_fork: true,
+        ..Strategy::default()
+    };
+    let later = |mut log: Log| {
+        let from = log.state.head.identity_epoch;
+        log.order(AdvanceEpoch { from }.into()).unwrap();
+        log
+    };
+    let mut pending = Log::of(3);
+    pending.order(spec(fork()).into()).unwrap();
+    assert!(matches!(
+        later(pending).order(execute()),
+        Err(Refusal::EpochFenced { .. })
+    ));
+    assert_eq!(later(Log::rolling(3, fork())).status(), Status::Failed);
+    assert_eq!(
+        later(Log::rolling(3, Strategy::default())).status(),
+        Status::InProgress
+    );
+    let mut begun = Log::rolling(3, fork());
+    begun.lead(begun.grant(2, Purpose::Update, &[]));
+    assert_eq!(later(begun).status(), Status::InProgress);
+}
+
+#[test]
+fn what_was_previewed_is_refused_once_one_of_its_nodes_runs_something_else() {
+    let mut log = Log::of(3);
+    let mut asked = spec(Strategy::default());
+    asked.nodes = Some([name(2)].into());
+    let basis = Some(basis(&log.state, asked.nodes.as_ref()));
+    log.order(asked.into()).unwrap();
+    let execute = || {
+        ExecutePlan {
+            plan: PLAN,
+            revision: None,
+            basis,
+        }
+        .into()
+    };
+    log.node(3).database = healthy(new());
+    log.node(2).database.healthy = false;
+    assert_eq!(log.refuses(1, execute()), None);
+    log.node(2).database = healthy(new());
+    assert_eq!(log.refuses(1, execute()), Some(Refusal::PreviewOutdated));
+}
+
+#[test]
+fn the_way_back_is_open_until_the_first_restart_permit() {
+    let plan = PLAN;
+    let back = || Command::from(RollBackPlan { plan, nodes: None });
+    let refused = Some(Refusal::PastNoReturn { plan });
+    let mut log = Log::rolling(3, Strategy::default());
+    log.plan().release.as_mut().unwrap().irreversible = true;
+    let mut drained = log.again();
+    drained.lead(drained.grant(2, Purpose::Update, &[]));
+    drained.permit(2, PermitKind::Drain).unwrap();
+    assert_eq!(drained.refuses(1, back()), None);
+    drained.permit(2, PermitKind::Restart).unwrap();
+    assert_eq!(drained.refuses(1, back()), refused);
+
+    log.update(2);
+    log.lead(
+        LoseQuorum {
+            plan,
+            lost: vec![name(3)],
+        }
+        .into(),
+    );
+    assert!(matches!(log.status(), Status::Paused { .. }));
+    let direction = Some(Direction::Back);
+    assert_eq!(
+        log.refuses(1, ResumePlan { plan, direction }.into()),
+        refused
+    );
+    log.order(CancelPlan { plan }.into()).unwrap();
+    assert_eq!(
+        (log.status(), log.refuses(1, back())),
+        (Status::Cancelled, refused)
+    );
+}
+
+#[test]
+fn old_plans_leave_memory_though_nobody_asks_for_a_snapshot() {
+    let mut log = Log::of(3);
+    for plan in (1..=4 * SNAPSHOT_EVERY_PLANS).map(PlanId) {
+        log.order(spec(Strategy::default()).into()).unwrap();
+        log.order(
+            ExecutePlan {
+                plan,
+                revision: None,
+                basis: None,
+            }
+            .into(),
+        )
+        .unwrap();
+        members_agree(&mut log);
+        log.order(CancelPlan { plan }.into()).unwrap();
+    }
+    assert_eq!(log.state.plans.len(), RECENT_PLANS_KEPT);
+}
