@@ -63,6 +63,10 @@ pub(super) async fn rollback(session: &Session, named: Option<String>) -> Done {
             update.plan.to_string()
         }
     };
+    go_back(session, &id).await
+}
+
+async fn go_back(session: &Session, id: &str) -> Done {
     let path = format!("/plans/{id}/rollback");
     let until = Instant::now() + BUSY_MAX;
     let (mut told, mut again) = (String::new(), false);
@@ -71,7 +75,7 @@ pub(super) async fn rollback(session: &Session, named: Option<String>) -> Done {
         let back = |_: &_| PlanStatus::RolledBack;
         let done = watch::act(session, &path, &RollBack::default(), back).await;
         // The way back of a live plan leaves out a node that was skipped before. Once the plan has ended, it is taken too.
-        if matches!(done, Ok(Exit::PlanFailed)) && !again && is_left(session, &id).await {
+        if matches!(done, Ok(Exit::PlanFailed)) && !again && is_left(session, id).await {
             note!("not every node is back yet: the others follow");
             again = true;
             continue;

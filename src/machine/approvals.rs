@@ -98,3 +98,13 @@ pub fn check(state: &State, plan: &Plan) -> Result<(), Refusal> {
         }),
     }
 }
+
+/// On a copy of the state, for seeing what a plan meets once everybody has said yes.
+pub fn waive(state: &mut State) {
+    if let Some(cluster) = &mut state.head.cluster {
+        cluster.settings.approvals = 0;
+    }
+    for scope in state.scopes.values_mut() {
+        scope.approvers.clear();
+    }
+}

@@ -16,6 +16,7 @@ use crate::decision::{attention, gates, handoff, order};
 use crate::fleet::node::Node;
 use crate::fleet::view::{ClusterView, Heard, Host};
 use crate::machine::apply::apply;
+use crate::machine::approvals;
 use crate::machine::commands::{Command, ExecutePlan};
 use crate::machine::refusal::Refusal;
 use crate::machine::starting::apart;
@@ -175,9 +176,7 @@ fn try_on(state: &mut State, view: &ClusterView, spec: &Spec) -> Tried {
         return tried;
     }
     // Whom it waits for afterwards is among the cautions.
-    if let Some(cluster) = &mut state.head.cluster {
-        cluster.settings.approvals = 0;
-    }
+    approvals::waive(state);
     match apply_to(state, view, Command::CreatePlan(spec.clone())) {
         Ok(Reply::Plan { id, .. }) => tried.plan = Some(id),
         Ok(_) => {}

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 use crate::agent::machine::Input;
 use crate::base::digest::Digest;
 use crate::base::ids::{MemberId, NodeName, PlanId};
+use crate::machine::approvals;
 use crate::machine::commands::{Command, ExecutePlan};
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Reply, State};
@@ -107,8 +108,9 @@ pub fn play(
 ) -> Result<Played, Refusal> {
     let mut stage = Stage::new(state, healthy, wrong)?;
     let mut spec = spec.clone();
-    // Nobody is there to say a word, and no hour is waited for.
+    // Nobody is there to say a word, and no hour or backup is waited for.
     (spec.strategy.canary, spec.strategy.window) = (0, None);
+    spec.strategy.snapshot = false;
     stage.target = spec.release.as_ref().map(|release| release.sha256);
     if let Some(release) = &spec.release {
         let version = release.version.to_string();
@@ -155,9 +157,7 @@ impl Stage {
         let mut state = state.clone();
         let leader = state.head.term.leader.filter(|_| state.head.term.opened);
         let leader = leader.ok_or(Refusal::TermNotOpen)?;
-        if let Some(cluster) = &mut state.head.cluster {
-            cluster.settings.approvals = 0;
-        }
+        approvals::waive(&mut state);
         state.head.holds.clear();
         let mut versions = BTreeMap::new();
         let mut hosts = BTreeMap::new();
