@@ -2,15 +2,15 @@
 //! the times themselves belong to the machine.
 
 mod etcd;
+mod ours;
 
-use std::path::Path;
 use std::time::Duration;
 
 use etcd::Etcd;
+use ours::{Tests, demo_s};
 
-use crate::dist;
-use crate::setup::{self, FEATURES, Ready};
-use crate::step::{Failure, answer, run, say};
+use crate::setup;
+use crate::step::{Failure, say};
 
 /// Leaders that are killed, of either.
 const KILLS: usize = 20;
@@ -29,92 +29,172 @@ struct Row {
     most: f64,
 }
 
+impl Row {
+    /// `bar`: ours may be so much, whatever theirs is.
+    fn up_to(
+        what: &'static str,
+        ours: f64,
+        (theirs, beside): (f64, &'static str),
+        bar: f64,
+        unit: &'static str,
+    ) -> Self {
+        Self {
+            what,
+            ours,
+            theirs,
+            beside,
+            unit,
+            most: bar / theirs,
+        }
+    }
+
+    /// Where nobody else does the same.
+    fn alone(what: &'static str, ours: f64, bar: f64, unit: &'static str) -> Self {
+        Self::up_to(what, ours, (bar, "the bar"), bar, unit)
+    }
+}
+
 pub fn verb(arguments: &[String]) -> Result<(), Failure> {
     if !arguments.is_empty() {
         return Err(Failure("bench takes no arguments".to_owned()));
     }
     let ready = setup::ready()?;
-    run(ready
-        .cargo()
-        .args(["build", "--workspace", "--bins", "--examples"])
-        .args(FEATURES))?;
-    let program = dist::program(&ready, dist::SMALL)?;
-    let measured = |test, variable| measured(&ready, &program, test, variable);
-    let mut etcd = Etcd::start()?;
-    say("etcd: idle, then its leaders are killed");
-    let (cpu, memory) = etcd.idle(Duration::from_secs(IDLE_S))?;
-    let failover = etcd.failovers(KILLS)?;
-    let commits = commits(&ready, &etcd.leads_at()?)?;
-    drop(etcd);
-    let (kills, seconds) = (KILLS.to_string(), IDLE_S.to_string());
-    let ours = measured("measure::idle::idle", ("SECONDS", &seconds))?;
-    let followers = ours.lines().filter(|line| line.contains("leads=false"));
-    let followers: Vec<&str> = followers.collect();
-    let mut rows = commits;
-    for (what, name, unit, theirs) in [
-        ("idle follower, share of a core", "core", "%", cpu),
-        ("idle follower, memory", "resident", "KiB", memory),
-    ] {
-        let found = followers.iter().filter_map(|line| number(line, name));
-        let ours = found.fold(0.0, f64::max);
-        rows.push(Row {
-            what,
-            ours,
-            theirs,
-            beside: "etcd",
-            unit,
-            most: 1.0,
-        });
-    }
-    let ours = measured("measure::failover::failover", ("N", &kills))?;
-    rows.push(Row {
-        what: "leader killed, until the next entry (median)",
-        ours: value(&ours, "median_ms")?,
-        theirs: failover,
-        beside: "etcd",
-        unit: "ms",
-        most: 1.0,
-    });
-    let ours = measured("measure::sharing::sharing", ("MEGABYTES", "200"))?;
-    rows.push(Row {
-        what: "200 MB until three hosts hold it",
-        ours: value(&ours, "shared_ms")?,
-        theirs: value(&ours, "plain_ms")?,
-        beside: "three curl | sha256sum",
-        unit: "ms",
-        most: 1.0 / 0.9,
-    });
-    let ours = measured("measure::away::away", ("N", "5"))?;
-    let by_hand = value(&ours, "by_hand_ms")?;
-    rows.push(Row {
-        what: "a node out of the balancer in a roll (median)",
-        ours: value(&ours, "rolled_ms")?,
-        theirs: by_hand,
-        beside: "a careful person",
-        unit: "ms",
-        most: (by_hand + AWAY_MORE_MS) / by_hand,
-    });
+    let tests = Tests::built(&ready)?;
+    let mut rows = rolls(&tests)?;
+    rows.extend(beside_etcd(&tests)?);
+    rows.extend(growth(&tests)?);
+    rows.push(Row::alone(
+        "P7 the demo from a fresh clone",
+        demo_s(&ready)?,
+        120.0,
+        "s",
+    ));
+    rows.sort_by_key(|row| row.what.get(..2));
     print!("{}", table(&rows));
     Ok(())
 }
 
+fn rolls(tests: &Tests) -> Result<Vec<Row>, Failure> {
+    let away = tests.of_daemons("measure::away::away", ("N", "5"))?;
+    let shared = tests.of_daemons("measure::sharing::sharing", ("MEGABYTES", "200"))?;
+    let (by_hand, curl) = (value(&away, "by_hand_ms")?, value(&shared, "plain_ms")?);
+    Ok(vec![
+        Row::up_to(
+            "P0 a node out of the balancer (median)",
+            value(&away, "rolled_ms")?,
+            (by_hand, "a careful person"),
+            by_hand + AWAY_MORE_MS,
+            "ms",
+        ),
+        Row::alone(
+            "P1 our own time for a node (median)",
+            value(&away, "own_ms")?,
+            50.0,
+            "ms",
+        ),
+        Row::up_to(
+            "P4 200 MB until three hosts hold it",
+            value(&shared, "shared_ms")?,
+            (curl, "three curl and sha256sum"),
+            curl / 0.9,
+            "ms",
+        ),
+        Row::alone(
+            "P4 read at the origin",
+            100.0 * value(&shared, "origin_sent")?,
+            110.0,
+            "%",
+        ),
+    ])
+}
+
+fn beside_etcd(tests: &Tests) -> Result<Vec<Row>, Failure> {
+    let mut etcd = Etcd::start()?;
+    say("etcd: idle, then its leaders are killed");
+    let (cpu, memory) = etcd.idle(Duration::from_secs(IDLE_S))?;
+    let failover = etcd.failovers(KILLS)?;
+    let mut rows = commits(&tests.commits(&etcd.leads_at()?)?)?;
+    drop(etcd);
+    let (kills, seconds) = (KILLS.to_string(), IDLE_S.to_string());
+    let killed = tests.of_daemons("measure::failover::failover", ("N", &kills))?;
+    let handed = tests.of_daemons("measure::leadership::handoff", ("N", &kills))?;
+    let idle = tests.of_daemons("measure::idle::idle", ("SECONDS", &seconds))?;
+    let most = |name| {
+        let followers = idle.lines().filter(|line| line.contains("leads=false"));
+        followers
+            .filter_map(|line| number(line, name))
+            .fold(f64::NAN, f64::max)
+    };
+    rows.extend([
+        Row::up_to(
+            "P2 leader killed, until the next entry (median)",
+            value(&killed, "median_ms")?,
+            (failover, "etcd"),
+            700.0,
+            "ms",
+        ),
+        Row::alone(
+            "P2 the same, slowest",
+            value(&killed, "max_ms")?,
+            1_500.0,
+            "ms",
+        ),
+        Row::alone(
+            "P2 planned handoff (median)",
+            value(&handed, "median_ms")?,
+            50.0,
+            "ms",
+        ),
+        Row::up_to(
+            "P5 idle follower, of a core",
+            most("core"),
+            (cpu, "etcd"),
+            0.5,
+            "%",
+        ),
+        Row::up_to(
+            "P5 idle follower, memory",
+            most("resident") / 1024.0,
+            (memory / 1024.0, "etcd"),
+            24.0,
+            "MiB",
+        ),
+    ]);
+    Ok(rows)
+}
+
+fn growth(tests: &Tests) -> Result<Vec<Row>, Failure> {
+    let (nodes, history) = (
+        tests.growth("growth::nodes")?,
+        tests.growth("growth::history")?,
+    );
+    let each = |what, name: &str, unit| {
+        let (few, many) = (
+            value(&nodes, &format!("{name}_10"))?,
+            value(&nodes, &format!("{name}_1000"))?,
+        );
+        Ok::<_, Failure>(Row::up_to(what, many, (few, "10 nodes"), few * 1.2, unit))
+    };
+    Ok(vec![
+        each("P6 1,000 nodes, log for each", "bytes", "B")?,
+        each("P6 1,000 nodes, CPU for each", "cpu_ms", "ms")?,
+        Row::alone(
+            "P6 100,000 plans, status (p99)",
+            value(&history, "status_ms")?,
+            5.0,
+            "ms",
+        ),
+        Row::alone(
+            "P6 100,000 plans, restart",
+            value(&history, "restart_ms")?,
+            2_000.0,
+            "ms",
+        ),
+    ])
+}
+
 /// Writes in a second, and how long one takes, by writers that wait for each.
-fn commits(ready: &Ready, etcd: &str) -> Result<Vec<Row>, Failure> {
-    say("writes, ours and etcd's");
-    let told = answer(
-        ready
-            .cargo()
-            .env("ETCD", etcd)
-            .args(["test", "--test", "cluster"])
-            .args(FEATURES)
-            .args([
-                "--",
-                "--ignored",
-                "--exact",
-                "measure::commits",
-                "--nocapture",
-            ]),
-    )?;
+fn commits(told: &str) -> Result<Vec<Row>, Failure> {
     let found = |who: &str, writers: &str, name: &str| {
         let (who, writers) = (format!("who={who} "), format!("writers={writers} "));
         let mut lines = told.lines();
@@ -145,42 +225,24 @@ fn commits(ready: &Ready, etcd: &str) -> Result<Vec<Row>, Failure> {
         })
     };
     Ok(vec![
-        row("one writer, a write (median)", "1", "p50_ms", "ms", 0.6)?,
-        rate("64 writers, time for each write", "64", 3.0)?,
+        row("P3 one writer, a write (median)", "1", "p50_ms", "ms", 0.6)?,
+        rate("P3 64 writers, time for each write", "64", 3.0)?,
         row(
-            "64 writers, slowest of a hundred",
+            "P3 64 writers, slowest of a hundred",
             "64",
             "p99_ms",
             "ms",
             1.0,
         )?,
-        rate("256 writers, time for each write", "256", 2.0)?,
+        rate("P3 256 writers, time for each write", "256", 2.0)?,
         row(
-            "256 writers, slowest of a hundred",
+            "P3 256 writers, slowest of a hundred",
             "256",
             "p99_ms",
             "ms",
             1.0,
         )?,
     ])
-}
-
-fn measured(
-    ready: &Ready,
-    program: &Path,
-    test: &str,
-    (name, value): (&str, &str),
-) -> Result<String, Failure> {
-    say(test);
-    answer(
-        ready
-            .cargo()
-            .env(name, value)
-            .env("UPDATER", program)
-            .args(["test", "--test", "daemons"])
-            .args(FEATURES)
-            .args(["--", "--ignored", "--exact", test, "--nocapture"]),
-    )
 }
 
 fn value(text: &str, name: &str) -> Result<f64, Failure> {

@@ -13,6 +13,8 @@ pub enum Build {
     Daily,
     /// Optimised, assertions kept: worth its minutes before a long run.
     Optimised,
+    /// As a release is, for measuring.
+    Released,
 }
 
 /// These still check themselves in an optimised build. All others are those of a release, which may be there already.
@@ -32,7 +34,7 @@ impl Build {
     /// What cargo is told besides.
     fn settings(self) -> Vec<String> {
         let packages = match self {
-            Self::Daily => &[][..],
+            Self::Daily | Self::Released => &[][..],
             Self::Optimised => &CHECKED,
         };
         let each = packages.iter().flat_map(|package| {
@@ -53,7 +55,7 @@ pub fn built(ready: &Ready, name: &str, how: Build) -> Result<PathBuf, Failure> 
         .args(["--message-format", "json-render-diagnostics"]);
     match how {
         Build::Daily => build.arg("--all-targets"),
-        Build::Optimised => {
+        Build::Optimised | Build::Released => {
             started.arg("--release");
             build.args(["--release", "--test", name])
         }
@@ -61,7 +63,9 @@ pub fn built(ready: &Ready, name: &str, how: Build) -> Result<PathBuf, Failure> 
     for command in [&mut started, &mut build] {
         command.args(FEATURES).args(how.settings());
     }
-    run(&mut started)?;
+    if how != Build::Released {
+        run(&mut started)?;
+    }
     of(&mut build, name)
 }
 

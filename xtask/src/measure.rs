@@ -5,7 +5,7 @@ use crate::setup::{self, FEATURES};
 use crate::step::{Failure, run};
 
 const KNOWN: &str = "failover [--frozen] [--count N] | handoff [--count N] | calm [--minutes N] [--busy THREADS] \
-     | away [--count N] | idle [--seconds N] | sharing [--megabytes N] | watchers, and with real daemons --program FILE to measure another build of them";
+     | away [--count N] | idle [--seconds N] | sharing [--megabytes N] | watchers | crowd [--minutes N], and with real daemons --program FILE to measure another build of them";
 
 pub fn verb(arguments: &[String]) -> Result<(), Failure> {
     let usage = || Failure(format!("measure knows {KNOWN}"));
@@ -18,6 +18,7 @@ pub fn verb(arguments: &[String]) -> Result<(), Failure> {
         "idle" => ("daemons", "measure::idle::idle"),
         "sharing" => ("daemons", "measure::sharing::sharing"),
         "watchers" => ("doors", "watchers::watchers"),
+        "crowd" => ("doors", "growth::an_hour_with_a_thousand_nodes"),
         _ => return Err(usage()),
     };
     let mut variables = Vec::new();

@@ -5,9 +5,12 @@ use std::fs;
 use std::time::Duration;
 
 use aegis_updates::agent::process::connections;
+use aegis_updates::journal::fact::Fact;
 use aegis_updates::plans::deadlines::Deadlines;
+use aegis_updates::plans::progress::Step;
 use aegis_updates::plans::strategy::OnNodeFailure;
 use aegis_updates_testbed::cluster::host::Host;
+use aegis_updates_testbed::journal::Journal;
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::{acts, wire};
 use reqwest::StatusCode;
@@ -53,15 +56,40 @@ async fn away() {
             by_hand_ms.push(by_hand(&version).await);
         }
     }
+    let mut journal = Journal::new(cluster.api.clone());
+    journal.read_on().await.unwrap();
     rolled_ms.sort_unstable();
     by_hand_ms.sort_unstable();
     println!(
-        "measure away: n={} rolled_ms={} by_hand_ms={} slowest_ms={}",
+        "measure away: n={} rolled_ms={} by_hand_ms={} slowest_ms={} own_ms={}",
         rolled_ms.len(),
         at_share(&rolled_ms, 0.5),
         at_share(&by_hand_ms, 0.5),
         at_share(&rolled_ms, 1.0),
+        at_share(&own_ms(&journal), 0.5),
     );
+}
+
+/// For each node, in order: the time since the node before it was done, less the steps that wait for clients or database.
+fn own_ms(journal: &Journal) -> Vec<u64> {
+    let (mut all, mut own, mut since) = (Vec::new(), 0, None);
+    for record in &journal.records {
+        let is_ours = match &record.fact {
+            Fact::StepEntered { step, .. } => {
+                matches!(step, Step::Flushing | Step::BackingUp | Step::Swapping)
+            }
+            Fact::Answered { .. } => true,
+            _ => continue,
+        };
+        own += since.map_or(0, |since| record.at_ms - since);
+        since = is_ours.then_some(record.at_ms);
+        if let Fact::Answered { answer, .. } = &record.fact {
+            all.extend(answer.eq_ignore_ascii_case("updated").then_some(own));
+            own = 0;
+        }
+    }
+    all.sort_unstable();
+    all
 }
 
 async fn out_of_balancer(host: &Host) -> u64 {

@@ -404,6 +404,18 @@ pub const CHANGES: &[Change] = &[
         "file.sync_all().map_err(at(\"sync\", &aside))?;",
         "if !PLANTED { file.sync_all().map_err(at(\"sync\", &aside))?; }",
     ),
+    change(
+        "backups-not-awaited",
+        "src/machine/snapshots.rs",
+        "snapshot.without_backup().next().is_none()",
+        "(PLANTED || snapshot.without_backup().next().is_none())",
+    ),
+    change(
+        "back-past-no-return",
+        "src/machine/edges.rs",
+        "if plan.past_no_return {",
+        "if plan.past_no_return && !PLANTED {",
+    ),
     // How far the state got is written apart from the state, and before it.
     change(
         "applied-apart",

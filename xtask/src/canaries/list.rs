@@ -95,6 +95,8 @@ pub const CANARIES: &[Canary] = &[
     caught_by("cache-floor-falls", SEEDS),
     caught_by("writes-behind-the-fence", SEEDS),
     caught_by("fence-stays-up", SEEDS),
+    caught_by("backups-not-awaited", SEEDS),
+    caught_by("back-past-no-return", SEEDS),
     caught_by("quarantine-ignored", SEEDS),
     caught_by("older-metadata-counts", SEEDS),
     // On the host, below all that is decided together.
