@@ -33,6 +33,7 @@ pub struct Seen {
     pub wall_ms: u64,
     /// Until when the API's own certificate counts.
     pub certificate_until_ms: Option<u64>,
+    pub cache_hit_ratio: f64,
 }
 
 struct Sheet(Registry);
@@ -99,6 +100,8 @@ fn of_daemon(sheet: &mut Sheet, state: &State, seen: &Seen) {
     let first = good.map(|token| token.expires_wall_ms).min();
     let help = "Until the next token ends";
     sheet.one("token_expiry_seconds", help, first.map(left));
+    let help = "Of the cached values that this daemon was asked for, the share that it had";
+    sheet.one("cache_hit_ratio", help, Some(seen.cache_hit_ratio));
 }
 
 fn of_database(sheet: &mut Sheet, state: &State, node: &NodeName, sample: &Sample) {

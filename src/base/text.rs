@@ -37,3 +37,13 @@ macro_rules! described_as_text {
 }
 
 pub(crate) use {described_as_text, serde_as_text};
+
+/// Names within a sentence: of many, the first few and how many more.
+pub fn few(names: &[impl std::borrow::Borrow<str>]) -> String {
+    match names.split_at_checked(5) {
+        Some((first, more)) if more.len() > 2 => {
+            format!("{} and {} more", first.join(", "), more.len())
+        }
+        _ => names.join(", "),
+    }
+}

@@ -8,6 +8,7 @@ use super::{Done, Session};
 use crate::api::plans::{CreatePlan, Preview};
 use crate::base::duration::told;
 use crate::base::ids::NodeName;
+use crate::base::text::few;
 use crate::plans::spec::Kind;
 
 #[derive(Debug, Args)]
@@ -51,7 +52,7 @@ pub fn previewed(preview: &Preview) -> Result<String, String> {
     }
     let nodes = preview.waves.iter().flatten();
     let names: Vec<&str> = nodes.map(|node| node.node.as_str()).collect();
-    let (names, how, takes) = (names.join(", "), pace(preview), told(preview.takes_ms));
+    let (names, how, takes) = (few(&names), pace(preview), told(preview.takes_ms));
     let way = format!("restart with the newest settings, {how}: {names}; about {takes}");
     Ok(with_cautions(way, &preview.cautions))
 }

@@ -20,6 +20,7 @@ use crate::api::plans::{CreatePlan, Execute, PlanWritten, Preview, ShownPlan, Wr
 use crate::api::summary::{Summary, Verdict};
 use crate::base::duration::told;
 use crate::base::ids::{NodeName, PlanId};
+use crate::base::text::few;
 use crate::client::Error;
 use crate::control::service::PreviewNode;
 use crate::plans::gates::Gate;
@@ -301,15 +302,16 @@ fn way(preview: &Preview, to: &str) -> String {
         true => String::new(),
         false => format!("{running} → "),
     };
-    let nodes = names.join(", ");
+    let nodes = few(&names);
     let how = pace(preview);
     format!("{from}{to}{size}, {how}: {nodes}{there}")
 }
 
-pub(super) fn pace(preview: &Preview) -> &'static str {
+pub(super) fn pace(preview: &Preview) -> String {
     match preview.waves.as_slice() {
-        [wave] if wave.len() > 1 => "all at once",
-        _ => "one after the other",
+        [wave] if wave.len() > 1 => "all at once".to_owned(),
+        [first, ..] if first.len() > 1 => format!("in {} waves", preview.waves.len()),
+        _ => "one after the other".to_owned(),
     }
 }
 
@@ -327,7 +329,7 @@ pub(super) fn problems(preview: &Preview) -> Vec<String> {
         }
     }
     for (error, nodes) in &unfetched {
-        found.push(format!("{} cannot get it: {error}", nodes.join(", ")));
+        found.push(format!("{} cannot get it: {error}", few(nodes)));
     }
     if !found.is_empty() {
         found.push(

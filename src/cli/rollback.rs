@@ -13,6 +13,7 @@ use crate::api::plans::{RollBack, ShownPlan};
 use crate::api::summary::{NewestUpdate, Summary, Verdict};
 use crate::base::duration::told;
 use crate::base::ids::NodeName;
+use crate::base::text::few;
 use crate::client::Error;
 use crate::decision::waiting::{Wait, WaitKind};
 
@@ -142,7 +143,7 @@ pub fn way_back(summary: &Summary, update: &NewestUpdate) -> String {
         return format!("Take back {to} ({}), which no node runs yet?", update.plan);
     }
     let nodes: Vec<&str> = update.back.iter().map(NodeName::as_str).collect();
-    let (nodes, takes) = (nodes.join(", "), told(update.back_takes_ms));
+    let (nodes, takes) = (few(&nodes), told(update.back_takes_ms));
     // Going back is the answer to what is wrong with the cluster as a whole.
     let is_of_node = |wait: &Wait| {
         let mut nodes = summary.nodes.iter();
@@ -159,7 +160,7 @@ pub fn way_back(summary: &Summary, update: &NewestUpdate) -> String {
             .collect();
         cautions.push(format!(
             "{to} changed the form of the data: what clients wrote on {} since the update is given up",
-            nodes.join(", ")
+            few(&nodes)
         ));
     }
     if let Some(why) = &update.back_to_revoked {
@@ -174,7 +175,7 @@ pub fn way_back(summary: &Summary, update: &NewestUpdate) -> String {
         .filter(|node| node.version.as_ref() == Some(to) && !update.back.contains(&node.node));
     let stay: Vec<&str> = stay.map(|node| node.node.as_str()).collect();
     if !stay.is_empty() && !nodes.is_empty() {
-        let stay = stay.join(", ");
+        let stay = few(&stay);
         cautions.push(format!("{stay} got {to} by another update, and keeps it"));
     }
     let question = format!("Go back from {to} to {from} on {nodes}? It takes about {takes}.");

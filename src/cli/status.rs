@@ -1,5 +1,8 @@
 //! The cluster at one look, and what it waits for: sentences and the commands that help, within the terminal's width.
 
+mod nodes;
+
+use std::collections::BTreeMap;
 use std::io::IsTerminal as _;
 
 use super::args::Format;
@@ -8,13 +11,16 @@ use super::output;
 use super::{Done, Session};
 use crate::api::plan::PlanStatus;
 use crate::api::plans::Explanation;
-use crate::api::summary::{NewestUpdate, NodeState, Summary, Verdict};
+use crate::api::summary::{NewestUpdate, Summary, Verdict};
 use crate::base::duration::told;
+use crate::base::text::few;
 use crate::decision::waiting::{Help, Wait, WaitKind};
 
 /// What a terminal has at least, and the most that is read with ease.
 pub const WIDTH: usize = 100;
 const BAR: usize = 20;
+/// Of waits that are alike, as when a whole rack is silent.
+const ALIKE_MAX: usize = 5;
 
 pub(super) async fn status(session: &Session) -> Done {
     let summary: Summary = session.client.get("/summary").await?;
@@ -94,7 +100,7 @@ pub fn screen(summary: &Summary, coloured: bool) -> Vec<String> {
     }
     lines.extend(why_back(summary));
     lines.push(String::new());
-    lines.extend(nodes(&summary.nodes));
+    lines.extend(nodes::lines(&summary.nodes));
     // Of what ends by itself only where something else would follow.
     let passing = |wait: &&Wait| wait.kind == WaitKind::Passing && wait.left_ms.is_none();
     let said: Vec<&Wait> = summary.waits.iter().filter(|wait| !passing(wait)).collect();
@@ -126,12 +132,28 @@ fn not_begun(summary: &Summary, is_quiet: bool) -> Vec<String> {
 /// What the first line says already is not said again, only what helps.
 fn told_of(summary: &Summary, waits: &[&Wait]) -> Vec<String> {
     let mut lines = Vec::new();
+    let mut alike: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for (number, wait) in waits.iter().enumerate() {
+        let said = alike.entry(&wait.code).or_default();
+        said.extend(wait.subject.as_deref());
+        if said.len() > ALIKE_MAX {
+            continue;
+        }
         lines.push(String::new());
         match number == 0 && summary.verdict == Verdict::Attention {
             true => lines.extend(helps(&wait.help)),
             false => lines.extend(sentence(wait)),
         }
+    }
+    for said in alike.values().filter(|said| said.len() > ALIKE_MAX) {
+        let (told, others) = said.split_at(ALIKE_MAX);
+        let like = told.first().unwrap_or(&"");
+        lines.push(String::new());
+        lines.extend(wrapped(
+            &format!("The same as of {like}: {}.", few(others)),
+            WIDTH,
+            "    ",
+        ));
     }
     lines
 }
@@ -169,23 +191,6 @@ const fn word(verdict: Verdict) -> &'static str {
         Verdict::Starting => "STARTING",
         Verdict::NoQuorum => "NO QUORUM",
     }
-}
-
-fn nodes(nodes: &[NodeState]) -> Vec<String> {
-    let version = |node: &NodeState| node.version.clone().unwrap_or_else(|| "-".to_owned());
-    let longest = |lengths: &mut dyn Iterator<Item = usize>| lengths.max().unwrap_or(0);
-    let names = longest(&mut nodes.iter().map(|node| node.node.as_str().len()));
-    let versions = longest(&mut nodes.iter().map(|node| version(node).len()));
-    let line = |node: &NodeState| {
-        let long = node.for_ms.filter(|for_ms| *for_ms >= 1_000);
-        let long = match node.left_ms.filter(|left_ms| *left_ms >= 1_000) {
-            Some(left_ms) => format!(" for another {}", told(left_ms)),
-            None => long.map_or_else(String::new, |for_ms| format!(", for {}", told(for_ms))),
-        };
-        let (name, version, doing) = (node.node.as_str(), version(node), &node.doing);
-        format!("  {name:names$}  {version:versions$}  {doing}{long}")
-    };
-    nodes.iter().map(line).collect()
 }
 
 /// What the newest update did, and how it is undone: nobody has to.

@@ -105,8 +105,8 @@ pub fn serve(
     stop: &CancellationToken,
 ) -> Result<(), Error> {
     let core: Arc<dyn Service> = member_service;
-    let api = Api::new(core.clone());
-    let routes = router::router(&api);
+    let shared = Api::new(core);
+    let routes = router::router(&shared);
     let Listeners {
         api,
         tls,
@@ -126,7 +126,7 @@ pub fn serve(
     work.spawn(listen::serve_unix(control, routes, stop.clone()));
     let listens = probes.local_addr().map(|address| address.ip());
     let listens = listens.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
-    let probed = probes::router(core, tls.clone(), listens);
+    let probed = probes::router(shared, tls.clone(), listens);
     work.spawn(listen::serve_tcp(probes, None, probed, stop.clone()));
     let (check, stop) = (serve_agent_check(agent_check, switch.clone()), stop.clone());
     work.spawn(async move {

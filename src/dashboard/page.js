@@ -3,7 +3,7 @@
 const API = "/api/v1/updates";
 const $ = (id) => document.getElementById(id);
 const SOON = 2000, LATER = 5000;
-const NODES_SHOWN = 30;
+const NODES_SHOWN = 15, WAITS_SHOWN = 6;
 const WORDS = {
   ok: "OK", updating: "UPDATING", restarting: "RESTARTING", maintenance: "MAINTENANCE", going_back: "GOING BACK",
   attention: "ATTENTION", starting: "STARTING", no_quorum: "NO QUORUM",
@@ -63,6 +63,7 @@ function told(ms) {
   return words.join(" ") || "0 s";
 }
 
+const few = (names) => (names.length > 7 ? `${names.slice(0, 5).join(", ")} and ${names.length - 5} more` : names.join(", "));
 const capital = (text) => text.charAt(0).toUpperCase() + text.slice(1);
 
 function element(name, properties = {}, ...children) {
@@ -92,10 +93,12 @@ function command(help) {
 function showWaits({ verdict, waits }) {
   // The headline says the first one already.
   const shown = waits.filter((wait) => wait.kind !== "passing" || wait.left_ms != null);
-  $("waits").replaceChildren(...shown.map((wait, number) => {
+  $("waits").replaceChildren(...shown.slice(0, WAITS_SHOWN).map((wait, number) => {
     const said = verdict === "attention" && number === 0 ? [] : [element("p", { textContent: sentence(wait) })];
     return element("div", {}, ...said, ...wait.help.map(command));
   }).filter((wait) => wait.childNodes.length > 0));
+  const more = shown.length - WAITS_SHOWN;
+  if (more > 0) $("waits").append(command({ when: `and ${more} more`, command: "aegis-updates explain" }));
 }
 
 // Each node's way through the plan, from the journal.
@@ -115,7 +118,12 @@ function tracks(records) {
   return of;
 }
 
-async function followed(plan) {
+// Of many nodes only the newest steps: the whole plan has tens of thousands of records.
+async function followed(plan, areMany) {
+  if (plan && areMany) {
+    const page = await ask("GET", `/journal?order=newest&limit=200&plan=${plan}`);
+    return tracks(page.records.reverse());
+  }
   if (drawn.plan !== plan) drawn = { plan, cursor: null, records: [] };
   if (!plan) return new Map();
   const cursor = drawn.cursor ? `&cursor=${drawn.cursor}` : "";
@@ -145,7 +153,7 @@ function showNodes(nodes, steps) {
   const moved = nodes.filter((node) => !isCalm(node)).sort((a, b) => isWell(a) - isWell(b));
   // Of many, those that anything is to be said of.
   const sorted = nodes.length > NODES_SHOWN ? [...moved, ...nodes.filter(isCalm)] : nodes;
-  const shown = showsAll ? sorted : sorted.slice(0, NODES_SHOWN);
+  const shown = showsAll || sorted === nodes ? sorted : moved.slice(0, NODES_SHOWN);
   const begins = [...steps.values()].flat().map((step) => step.begin);
   const ends = [...steps.values()].flat().map((step) => step.end ?? Date.now());
   const [from, until] = [Math.min(...begins), Math.max(...ends)];
@@ -165,7 +173,10 @@ function showNodes(nodes, steps) {
   }));
   const more = sorted.length - shown.length;
   $("all").hidden = more === 0 && !showsAll;
-  $("all").textContent = showsAll ? "fewer" : `and ${more} more`;
+  const versions = new Map();
+  for (const { version } of sorted.slice(shown.length)) versions.set(version, (versions.get(version) ?? 0) + 1);
+  const rest = [...versions].map(([version, count]) => `${count} on ${version ?? "an unknown version"}`).join(", ");
+  $("all").textContent = showsAll ? "fewer" : `show ${shown.length ? "the others" : "them"}: ${rest}`;
   $("legend").hidden = begins.length === 0;
 }
 
@@ -206,10 +217,10 @@ function showActs(summary) {
   });
   if (live && isPaused) acts.push(button("Go on", "Let this plan go on?", "It goes on where it stands.", goOn));
   const isBack = summary.verdict === "going_back";
-  if (update && !isBack && (live === update.plan || (!live && update.back.length > 0))) {
+  if (update && !isBack && !update.past_no_return && (live === update.plan || (!live && update.back.length > 0))) {
     const lost = update.gives_up_writes_on.length
-      ? ` What clients wrote on ${update.gives_up_writes_on.join(", ")} since the update is given up.` : "";
-    const nodes = update.back.length ? update.back.join(", ") : "every node that was updated";
+      ? ` What clients wrote on ${few(update.gives_up_writes_on)} since the update is given up.` : "";
+    const nodes = update.back.length ? few(update.back) : "every node that was updated";
     acts.push(button("Undo", `Go back from ${update.to} to ${update.from}?`,
       `Back to what ran before, one after the other: ${nodes}.${lost}`, steer(update.plan, "rollback")));
   }
@@ -256,7 +267,7 @@ async function showReleases() {
   if (!$("releases").open) return;
   const { url, releases } = await ask("GET", "/releases");
   const rows = releases.map((release) => {
-    const runs = release.runs_on.length ? `runs on ${release.runs_on.join(", ")}` : release.not_for_us ?? "";
+    const runs = release.runs_on.length ? `runs on ${few(release.runs_on)}` : release.not_for_us ?? "";
     return [release.version, runs, release.notes ?? ""];
   });
   const none = [["-", url ? "the repository has none" : "this cluster trusts no release repository", ""]];
@@ -275,7 +286,7 @@ async function look() {
   const summary = await read("/summary");
   const linked = /^#(p-\d+)$/.exec(location.hash)?.[1];
   const live = summary.progress?.plan;
-  const steps = await followed(linked ?? live);
+  const steps = await followed(linked ?? live, summary.nodes.length > NODES_SHOWN);
   const colour = COLOURS[summary.verdict] ?? "";
   document.querySelector("header").className = colour;
   document.title = `${WORDS[summary.verdict]} · ${summary.cluster}`;

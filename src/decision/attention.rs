@@ -13,6 +13,7 @@ use super::waiting::{self, Help, Wait, WaitKind};
 use crate::base::digest::Digest;
 use crate::base::ids::{NodeName, PlanId};
 use crate::base::limits::HEALTH_AGE_MAX;
+use crate::base::text::few;
 use crate::fleet::node::Node;
 use crate::fleet::view::{ClusterView, Host, Sample};
 use crate::machine::approvals;
@@ -230,7 +231,7 @@ fn mixed(state: &State, view: &ClusterView) -> Option<Wait> {
     }
     let told = versions.iter().map(|(digest, nodes)| {
         let version = version_of(state, view, *digest);
-        format!("{version} on {}", nodes.join(", "))
+        format!("{version} on {}", few(nodes))
     });
     let told = told.collect::<Vec<_>>().join("; ");
     let mut wait = waiting::mixed(&told, is_by_scope(state, &runs));

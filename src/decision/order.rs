@@ -19,7 +19,7 @@ pub fn forward<'a>(
         .iter()
         .filter_map(|name| state.nodes.get(*name))
         .collect();
-    nodes.sort_by_key(|node| {
+    nodes.sort_by_cached_key(|node| {
         let zone = match order {
             Order::Zone => node.zone.clone(),
             Order::Name => None,
@@ -46,7 +46,7 @@ pub fn back<'a>(
         .iter()
         .filter_map(|name| state.nodes.get(*name))
         .collect();
-    nodes.sort_by_key(|node| {
+    nodes.sort_by_cached_key(|node| {
         let changed = plan
             .nodes
             .get(&node.name)

@@ -3,6 +3,7 @@
 use crate::base::duration::Millis;
 use crate::base::ids::NodeName;
 use crate::base::numbers::majority;
+use crate::base::text::few;
 use crate::fleet::view::{ClusterView, Host};
 use crate::machine::commands::{Command, LoseQuorum};
 use crate::machine::state::State;
@@ -35,7 +36,7 @@ pub fn is_being_lost(state: &State, view: &ClusterView, plan: &Plan) -> Result<(
     let names: Vec<&str> = lost.iter().map(|(name, _)| name.as_str()).collect();
     Err(BlockedGate::new(
         Gate::QuorumLoss,
-        format!("too few databases serve; down: {}", names.join(", ")),
+        format!("too few databases serve; down: {}", few(&names)),
     ))
 }
 

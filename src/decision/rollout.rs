@@ -8,7 +8,7 @@ use crate::decision::housekeeping::patience;
 use crate::decision::paused::goes_on_without;
 use crate::decision::waiting::{self, Wait};
 use crate::decision::{gates, handoff, order};
-use crate::fleet::intent::PermitKind;
+use crate::fleet::intent::{OthersHealthy, PermitKind};
 use crate::fleet::node::Node;
 use crate::fleet::view::{ClusterView, Host};
 use crate::machine::commands::{Command, FailHandoff, Grant, Purpose};
@@ -134,13 +134,15 @@ pub fn hand_over(state: &State, view: &ClusterView, plan: &Plan) -> Decision {
 }
 
 pub fn grant(view: &ClusterView, plan: &Plan, node: &Node, purpose: Purpose) -> Command {
+    let mut evidence = gates::evidence(view);
     Command::Grant(Grant {
         plan: plan.id,
         revision: plan.revision,
         node: node.name.clone(),
         after: node.generation,
         purpose,
-        evidence: gates::evidence(view),
+        others: OthersHealthy::out_of(&mut evidence, &node.name, view.hosts.keys()),
+        evidence,
     })
 }
 

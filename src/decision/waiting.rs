@@ -7,6 +7,7 @@ use semver::Version;
 
 pub use super::wait::{Help, Wait, WaitKind};
 use crate::base::ids::{NodeName, PlanId};
+use crate::base::text::few;
 use crate::fleet::ca_replacement::Phase;
 use crate::plans::gates::BlockedGate;
 use crate::plans::plan::Plan;
@@ -38,7 +39,7 @@ pub fn no_quorum(silent: &[&str], why: Option<&str>) -> Wait {
         true => "every daemon answers, and they have no leader yet".to_owned(),
         false => {
             let why = why.map_or_else(String::new, |why| format!(" ({why})"));
-            format!("no answer from {}{why}", silent.join(", "))
+            format!("no answer from {}{why}", few(silent))
         }
     };
     Wait::new(WaitKind::Offer, "no_quorum", None, detail)
@@ -63,7 +64,7 @@ pub fn two_nodes(voter: &str) -> Wait {
 }
 
 pub fn new_settings(nodes: &[&str]) -> Wait {
-    let names = nodes.join(", ");
+    let names = few(nodes);
     let detail = format!("the next planned start gives other settings to {names}");
     Wait::new(WaitKind::Offer, "new_settings", None, detail).help(
         "to have them now",
@@ -326,7 +327,7 @@ pub fn released(version: &Version, window: Option<&Window>, against: &[Reason]) 
 pub fn revoked(quarantine: &Quarantine, nodes: &[&NodeName], window: Option<&Window>) -> Wait {
     let names: Vec<&str> = nodes.iter().map(|node| node.as_str()).collect();
     let run = if names.len() == 1 { "runs" } else { "run" };
-    let (names, version) = (names.join(", "), &quarantine.version);
+    let (names, version) = (few(&names), &quarantine.version);
     let detail = format!("{names} {run} {version}, and {quarantine}");
     let wait = Wait::new(WaitKind::NeedsPerson, "revoked", None, detail);
     match window {
@@ -361,7 +362,7 @@ pub fn replacing_ca(phase: Phase, behind: &[&NodeName]) -> Wait {
     let detail = match names.is_empty() {
         true => format!("the CA is being replaced; every member {each}"),
         false => {
-            let names = names.join(", ");
+            let names = few(&names);
             format!("the CA is being replaced; not every member {each} yet: {names}")
         }
     };
@@ -386,7 +387,7 @@ pub fn held(detail: &str) -> Wait {
 }
 
 pub fn watched(nodes: &[&str]) -> Wait {
-    let detail = format!("only watched since it was adopted: {}", nodes.join(", "));
+    let detail = format!("only watched since it was adopted: {}", few(nodes));
     Wait::new(WaitKind::Offer, "watched", None, detail).help(
         "to let plans act there",
         format!("aegis-updates node arm {}", nodes.join(" ")),

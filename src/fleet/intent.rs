@@ -1,7 +1,10 @@
 //! What the log says a node should be doing. A generation only grows; an older one is refused by the host.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
+use crate::base::digest::Digest;
 use crate::base::ids::{Generation, NodeName, PlanId};
 use crate::plans::deadlines::Deadlines;
 use crate::plans::spec::Binary;
@@ -66,7 +69,6 @@ pub struct Granted {
     pub run_ms: u64,
     /// True when the node served at the grant.
     pub was_healthy: bool,
-    pub evidence: Vec<Evidence>,
 }
 
 /// What the leader knew of one node when it took another.
@@ -75,6 +77,71 @@ pub struct Evidence {
     pub node: crate::base::ids::NodeName,
     pub healthy: bool,
     pub age_ms: u64,
+}
+
+/// The healthy nodes of a large cluster, in the place of a line of evidence for each: all that have no line of their own and
+/// are not `unheard`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OthersHealthy {
+    /// Of their names. Where nodes came or went between decision and entry it does not fit, and none of them counts.
+    pub names: Digest,
+    /// Of the oldest of their samples.
+    pub age_ms: u64,
+    pub unheard: Vec<NodeName>,
+}
+
+impl OthersHealthy {
+    /// Up to so many nodes each keeps its line, for whoever reads the journal.
+    const LISTED_MAX: usize = 9;
+
+    /// Takes the healthy nodes out of the evidence, but for the one that is `taken`. `all`: the cluster's, in order.
+    pub fn out_of<'a>(
+        evidence: &mut Vec<Evidence>,
+        taken: &NodeName,
+        all: impl Iterator<Item = &'a NodeName>,
+    ) -> Option<Self> {
+        if evidence.len() <= Self::LISTED_MAX {
+            return None;
+        }
+        let heard: BTreeSet<&NodeName> = evidence.iter().map(|seen| &seen.node).collect();
+        let unheard = all.filter(|name| !heard.contains(name)).cloned().collect();
+        let healthy: Vec<Evidence> = evidence
+            .extract_if(.., |seen| seen.healthy && seen.node != *taken)
+            .collect();
+        Some(Self {
+            names: digest(healthy.iter().map(|seen| &seen.node)),
+            age_ms: healthy.iter().map(|seen| seen.age_ms).max()?,
+            unheard,
+        })
+    }
+
+    /// The lines that were taken out.
+    pub fn lines<'a>(
+        &self,
+        listed: &[Evidence],
+        all: impl Iterator<Item = &'a NodeName>,
+    ) -> Vec<Evidence> {
+        let named: BTreeSet<&NodeName> = listed
+            .iter()
+            .map(|seen| &seen.node)
+            .chain(&self.unheard)
+            .collect();
+        let others: Vec<&NodeName> = all.filter(|name| !named.contains(name)).collect();
+        if digest(others.iter().copied()) != self.names {
+            return Vec::new();
+        }
+        let line = |node: &NodeName| Evidence {
+            node: node.clone(),
+            healthy: true,
+            age_ms: self.age_ms,
+        };
+        others.into_iter().map(line).collect()
+    }
+}
+
+fn digest<'a>(names: impl Iterator<Item = &'a NodeName>) -> Digest {
+    let names: Vec<&str> = names.map(NodeName::as_str).collect();
+    Digest::of(names.join(" ").as_bytes())
 }
 
 impl Goal {

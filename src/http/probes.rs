@@ -11,26 +11,23 @@ use axum::extract::State;
 use axum::http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use axum::routing::get;
 
+use super::api::Api;
 use super::auth::{self, Entrance};
 use super::certificate::Certificate;
 use super::error::Problem;
-use crate::control::service::{Consistency, Readiness, Service};
+use crate::control::service::{Consistency, Readiness};
 use crate::metrics;
 
 #[derive(Clone)]
 struct Probes {
-    core: Arc<dyn Service>,
+    api: Arc<Api>,
     certificate: Option<Arc<Certificate>>,
     /// Whoever reaches this listener is on this host.
     is_local: bool,
 }
 
 /// `listens` on this address.
-pub fn router(
-    core: Arc<dyn Service>,
-    certificate: Option<Arc<Certificate>>,
-    listens: IpAddr,
-) -> Router {
+pub fn router(api: Arc<Api>, certificate: Option<Arc<Certificate>>, listens: IpAddr) -> Router {
     let is_local = listens.is_loopback();
     Router::new()
         // The database of this host may be sent requests.
@@ -41,24 +38,26 @@ pub fn router(
         .route("/readyz", get(readyz))
         .route("/metrics", get(metrics))
         .with_state(Probes {
-            core,
+            api,
             certificate,
             is_local,
         })
 }
 
 async fn ready(State(probes): State<Probes>) -> (StatusCode, &'static str) {
-    word(probes.core.readiness(), |readiness| {
+    word(probes.api.core.readiness(), |readiness| {
         readiness.database_ready
     })
 }
 
 async fn healthz(State(probes): State<Probes>) -> (StatusCode, &'static str) {
-    word(probes.core.readiness(), |readiness| readiness.alive)
+    word(probes.api.core.readiness(), |readiness| readiness.alive)
 }
 
 async fn readyz(State(probes): State<Probes>) -> (StatusCode, &'static str) {
-    word(probes.core.readiness(), |readiness| readiness.member_ready)
+    word(probes.api.core.readiness(), |readiness| {
+        readiness.member_ready
+    })
 }
 
 fn word(readiness: Readiness, asked: fn(&Readiness) -> bool) -> (StatusCode, &'static str) {
@@ -76,7 +75,7 @@ async fn metrics(State(probes): State<Probes>, headers: HeaderMap) -> Response<B
 
 impl Probes {
     async fn told(&self, headers: &HeaderMap) -> Result<Response<Body>, Problem> {
-        let core = &self.core;
+        let core = &self.api.core;
         let state = core.read(Consistency::Local).await?.state;
         let identity = core.identity();
         if !self.is_local {
@@ -96,6 +95,7 @@ impl Probes {
             host: core.own_host(),
             wall_ms: core.wall_ms(),
             certificate_until_ms: until.and_then(unix_ms),
+            cache_hit_ratio: self.api.cache.hit_ratio(),
             consensus,
             leads,
         };

@@ -16,7 +16,7 @@ use crate::base::failure::Class;
 use crate::base::ids::{Generation, MemberId, NodeName, PlanId, SnapshotId};
 use crate::base::version;
 use crate::fleet::ca_replacement::Phase;
-use crate::fleet::intent::{Evidence, PermitKind};
+use crate::fleet::intent::{Evidence, OthersHealthy, PermitKind};
 use crate::fleet::observation::Database;
 use crate::plans::gates::Gate;
 use crate::plans::progress::Step;
@@ -195,7 +195,8 @@ facts! {
         goal: String,
         leader: MemberId,
         first: bool,
-        evidence: Vec<Evidence>
+        evidence: Vec<Evidence>,
+        #[serde(default, skip_serializing_if = "Option::is_none")] others: Option<OthersHealthy>
     } about (plan, node) => (goal == "rollback").then(|| format!("{node} goes back"));
     Reverted { node: NodeName, generation: Generation }
         about node => say!("{node} stays as it was");

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::base::duration::told;
 use crate::base::ids::NodeName;
+use crate::base::text::few;
 use crate::fleet::ca_replacement::Phase;
 use crate::fleet::observation::Database;
 use crate::plans::progress::Step;
@@ -130,5 +131,8 @@ pub fn invalidated(keys: &[String], epoch: u64) -> String {
 
 pub fn names(nodes: &[NodeName]) -> String {
     let names: Vec<&str> = nodes.iter().map(NodeName::as_str).collect();
-    names.join(" and ")
+    match names.len() {
+        ..=3 => names.join(" and "),
+        _ => few(&names),
+    }
 }

@@ -2,6 +2,7 @@
 
 use crate::base::failure::Class;
 use crate::base::ids::{Generation, NodeName, PlanId};
+use crate::base::text::few;
 use crate::journal::fact::Fact;
 use crate::machine::apply::Context;
 use crate::machine::no_return;
@@ -110,7 +111,7 @@ pub fn turn_by_itself(
 ) -> Result<(), Refusal> {
     let written = state.plan(id)?.written_since(&turn.scope);
     let written: Vec<&str> = written.into_iter().map(NodeName::as_str).collect();
-    let written = written.join(", ");
+    let written = few(&written);
     move_plan(state, context, id, |plan| {
         if plan.past_no_return {
             plan.pause(turn.class == Class::QuorumLost)?;

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use crate::base::ids::{MemberId, NodeName};
+use crate::base::text::few;
 use crate::fleet::intent::Evidence;
 use crate::fleet::node::Node;
 use crate::machine::held;
@@ -90,7 +91,7 @@ fn slot(state: &State, plan: &Plan, candidate: &Node) -> Result<(), BlockedGate>
     if holders.len() < slots_max(state, plan) as usize {
         return Ok(());
     }
-    let detail = format!("not back in service yet: {}", holders.join(", "));
+    let detail = format!("not back in service yet: {}", few(&holders));
     Err(BlockedGate::new(Gate::Slot, detail))
 }
 

@@ -32,7 +32,8 @@ pub fn all(state: &State) -> Result<Vec<Stored>, String> {
 /// The state that these rows hold. A store of a cluster version that this daemon does not support is an error, and so
 /// is a kind of row that it does not know, and a row under another's key, which nobody would ever write over.
 pub fn restore(rows: impl Iterator<Item = Stored>) -> Result<State, String> {
-    let rows: Vec<Stored> = rows.collect();
+    let mut rows: Vec<Stored> = rows.collect();
+    rows.sort();
     // Before any row is read as this version understands it.
     if let Some((_, head)) = rows.iter().find(|(key, _)| key == HEAD.as_bytes()) {
         let Marked { version } = decode(HEAD, head)?;

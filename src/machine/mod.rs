@@ -14,6 +14,7 @@ pub mod new_node;
 pub mod no_return;
 pub mod pending;
 pub mod permits;
+mod plan_row;
 pub mod preconditions;
 pub mod quarantine;
 pub mod quorum_loss;

@@ -11,6 +11,7 @@ use super::state::State;
 use crate::base::digest::Digest;
 use crate::base::failure::Class;
 use crate::base::ids::{NodeName, PlanId};
+use crate::base::text::few;
 use crate::plans::plan::{Canary, Plan, Scope, Status, Turn};
 use crate::plans::progress::{self, Progress};
 use crate::plans::spec::Kind;
@@ -106,9 +107,12 @@ fn is_untouched(state: &State, plan: &Plan) -> bool {
 /// itself while it was alone, or somebody else changed it. The plan is not done there.
 fn strayed(state: &mut State, context: &mut Context<'_>, plan: &Plan) -> Result<(), Refusal> {
     let left = |(name, node): (&NodeName, &Progress)| {
+        if node.status != progress::Status::Updated {
+            return None;
+        }
         let runs = runs(state, name)?;
-        let strayed =
-            node.status == progress::Status::Updated && runs != plan.target_of(name)?.digest;
+        let own = node.target.as_ref().map(|target| target.digest);
+        let strayed = runs != own.or(plan.release.as_ref().map(|release| release.sha256))?;
         let back = node.rollback_target.as_ref().map(|back| back.digest);
         let class = match back == Some(runs) {
             true => Class::HealthGateFailed,
@@ -297,17 +301,20 @@ fn wait_after_canary(
     context: &mut Context<'_>,
     plan: &Plan,
 ) -> Result<(), Refusal> {
+    if plan.strategy.canary == 0 || plan.canary != Canary::Ahead {
+        return Ok(());
+    }
     let is_updated = |node: &Progress| node.status == progress::Status::Updated;
     let first = plan.nodes.iter();
     let first = first.filter(|(_, node)| node.permitted && is_updated(node));
     let first: Vec<&str> = first.map(|(name, _)| name.as_str()).collect();
-    let enough = plan.strategy.canary > 0 && first.len() >= plan.strategy.canary as usize;
+    let enough = first.len() >= plan.strategy.canary as usize;
     let is_last = plan.nodes.values().all(is_updated);
-    let is_due = plan.canary == Canary::Ahead && plan.goes_forward() && enough && !is_last;
+    let is_due = plan.goes_forward() && enough && !is_last;
     if !is_due || in_hand(state, plan).is_some() {
         return Ok(());
     }
-    let detail = format!("{} went first, and is well", first.join(", "));
+    let detail = format!("{} went first, and is well", few(&first));
     move_plan(state, context, plan.id, |plan| {
         plan.pause(false)?;
         plan.canary = Canary::Waits;
@@ -327,7 +334,7 @@ fn end(state: &mut State, context: &mut Context<'_>, plan: &Plan) -> Result<(), 
     });
     if !broken.is_empty() && !matches!(plan.status, Status::Paused { .. }) {
         return move_plan(state, context, id, |plan| {
-            plan.fail(format!("an operator is needed at {}", broken.join(", ")))
+            plan.fail(format!("an operator is needed at {}", few(&broken)))
         });
     }
     if plan.cancelling {
@@ -357,7 +364,7 @@ fn end_forward(state: &mut State, context: &mut Context<'_>, plan: &Plan) -> Res
         return move_plan(state, context, plan.id, Plan::complete);
     }
     move_plan(state, context, plan.id, |plan| {
-        plan.fail(format!("skipped: {}", skipped.join(", ")))
+        plan.fail(format!("skipped: {}", few(&skipped)))
     })
 }
 
@@ -393,7 +400,7 @@ fn end_back(state: &mut State, context: &mut Context<'_>, plan: &Plan) -> Result
             Kind::Restart => "with the new settings",
             Kind::Update | Kind::Drain | Kind::Rollback => "still on the new release",
         };
-        plan.fail(format!("{why}{what}: {}", new.join(", ")))
+        plan.fail(format!("{why}{what}: {}", few(&new)))
     })
 }
 

@@ -322,23 +322,6 @@ impl Row for Node {
     }
 }
 
-impl Row for Plan {
-    type Key = PlanId;
-    const KIND: &'static str = "plan";
-
-    fn key(&self) -> PlanId {
-        self.id
-    }
-
-    fn name(key: &PlanId) -> String {
-        format!("{:020}", key.0)
-    }
-
-    fn is_open(&self) -> bool {
-        !self.status.is_final()
-    }
-}
-
 impl Row for Token {
     type Key = String;
     const KIND: &'static str = "token";

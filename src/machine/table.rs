@@ -1,7 +1,7 @@
 //! One table of the replicated state: rows by key, which of them changed, and which are not done yet. It writes and
 //! reads its own rows, so that a new table is one line in `state`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 
 use serde::Serialize;
@@ -30,13 +30,27 @@ pub trait Row: Clone + Serialize + DeserializeOwned {
     fn is_open(&self) -> bool {
         false
     }
+
+    /// True for a row that is too large to be written whole at each change. Its parts lie below its own key.
+    fn has_parts(&self) -> bool {
+        false
+    }
+
+    /// What the store must change to hold `now`, by what follows the row's key. `before`: as it was written, if in parts.
+    fn changes(_before: Option<&Self>, now: Option<&Self>) -> Result<Vec<Change>, String> {
+        Ok(vec![(Vec::new(), now.map(encode).transpose()?)])
+    }
+
+    fn read_part(&mut self, name: &str, _value: &[u8]) -> Result<(), String> {
+        Err(format!("a {} has no part {name}", Self::KIND))
+    }
 }
 
 #[derive(Debug, Clone)]
 pub struct Table<R: Row> {
     rows: Map<R::Key, R>,
-    /// Changed since the rows were last written.
-    touched: BTreeSet<R::Key>,
+    /// Changed since the rows were last written; of those with parts, what they were then.
+    touched: BTreeMap<R::Key, Option<R>>,
     /// Every open row, and perhaps some that were open before the rows were last written.
     open: BTreeSet<R::Key>,
 }
@@ -44,7 +58,7 @@ pub struct Table<R: Row> {
 impl<R: Row> Table<R> {
     pub fn insert(&mut self, row: R) {
         let key = row.key();
-        self.touched.insert(key.clone());
+        self.touch(&key);
         if row.is_open() {
             self.open.insert(key.clone());
         }
@@ -52,24 +66,30 @@ impl<R: Row> Table<R> {
     }
 
     pub fn get_mut(&mut self, key: &R::Key) -> Option<&mut R> {
-        let row = self.rows.get_mut(key)?;
-        self.touched.insert(key.clone());
+        self.rows.get(key)?;
+        self.touch(key);
         // Whoever changes it may open it again.
         self.open.insert(key.clone());
-        Some(row)
+        self.rows.get_mut(key)
     }
 
     pub fn values_mut(&mut self) -> impl Iterator<Item = &mut R> {
-        self.touched.extend(self.rows.keys().cloned());
+        self.rows.clone().keys().for_each(|key| self.touch(key));
         self.open.extend(self.rows.keys().cloned());
         self.rows.values_mut()
     }
 
     pub fn remove(&mut self, key: &R::Key) -> Option<R> {
-        let row = self.rows.remove(key)?;
-        self.touched.insert(key.clone());
+        self.rows.get(key)?;
+        self.touch(key);
         self.open.remove(key);
-        Some(row)
+        self.rows.remove(key)
+    }
+
+    /// Before it is changed.
+    fn touch(&mut self, key: &R::Key) {
+        let written = || self.rows.get(key).filter(|row| row.has_parts()).cloned();
+        self.touched.entry(key.clone()).or_insert_with(written);
     }
 
     /// Keeps the rows of which this is true.
@@ -100,7 +120,7 @@ impl<R: Row> Default for Table<R> {
     fn default() -> Self {
         Self {
             rows: Map::default(),
-            touched: BTreeSet::new(),
+            touched: BTreeMap::new(),
             open: BTreeSet::new(),
         }
     }
@@ -139,7 +159,7 @@ pub trait Rows {
 
     fn all(&self) -> Result<Vec<Stored>, String>;
 
-    /// Takes in a row and gives the key that it has by what it says.
+    /// Takes in a row and gives the key that it has by what it says. Rows come in the order of their keys.
     fn read(&mut self, key: &str, value: &[u8]) -> Result<Vec<u8>, String>;
 }
 
@@ -149,36 +169,49 @@ impl<R: Row> Rows for Table<R> {
     }
 
     fn take_changes(&mut self) -> Result<Vec<Change>, String> {
-        let Self {
-            rows,
-            touched,
-            open,
-        } = self;
-        let touched = std::mem::take(touched);
-        let change = |key: &R::Key| {
-            let row = rows.get(key);
+        let mut changes = Vec::new();
+        for (key, before) in std::mem::take(&mut self.touched) {
+            let row = self.rows.get(&key);
             if !row.is_some_and(R::is_open) {
-                open.remove(key);
+                self.open.remove(&key);
             }
-            Ok((stored_key::<R>(key), row.map(encode).transpose()?))
-        };
-        touched.iter().map(change).collect()
+            changes.extend(below::<R>(&key, R::changes(before.as_ref(), row)?));
+        }
+        Ok(changes)
     }
 
     fn all(&self) -> Result<Vec<Stored>, String> {
-        let rows = self.rows.iter();
-        rows.map(|(key, row)| Ok((stored_key::<R>(key), encode(row)?)))
-            .collect()
+        let mut all = Vec::new();
+        for (key, row) in &self.rows {
+            let whole = below::<R>(key, R::changes(None, Some(row))?);
+            all.extend(whole.filter_map(|(key, value)| Some((key, value?))));
+        }
+        Ok(all)
     }
 
     fn read(&mut self, key: &str, value: &[u8]) -> Result<Vec<u8>, String> {
+        if let Some(last) = self.rows.keys().next_back().cloned()
+            && let Some(name) = key.strip_prefix(&format!("{}/{}/", R::KIND, R::name(&last)))
+            && let Some(row) = self.rows.get_mut(&last)
+        {
+            return row.read_part(name, value).map(|()| key.into());
+        }
         let row: R = decode(key, value)?;
-        let key = row.key();
+        // One that an earlier build wrote whole is written anew, in parts.
+        let (key, is_written) = (row.key(), !row.has_parts());
         self.insert(row);
-        // It is written already.
-        self.touched.remove(&key);
+        if is_written {
+            self.touched.remove(&key);
+        }
         Ok(stored_key::<R>(&key))
     }
+}
+
+fn below<R: Row>(key: &R::Key, changes: Vec<Change>) -> impl Iterator<Item = Change> {
+    let key = stored_key::<R>(key);
+    changes
+        .into_iter()
+        .map(move |(part, value)| ([key.as_slice(), &part].concat(), value))
 }
 
 fn stored_key<R: Row>(key: &R::Key) -> Vec<u8> {

@@ -268,6 +268,7 @@ impl Rig {
             after: self.node(number).generation,
             purpose: Purpose::Update,
             evidence: evidence.collect(),
+            others: None,
         }
     }
 

@@ -229,6 +229,7 @@ fn grants(plan: PlanId, revision: u64, node: &NodeName, after: Generation) -> Ve
                     after,
                     purpose,
                     evidence: evidence.clone(),
+                    others: None,
                 }));
             }
         }

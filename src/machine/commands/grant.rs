@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::base::ids::{Generation, NodeName, PlanId};
-use crate::fleet::intent::{Evidence, Goal, Granted, Intent};
+use crate::fleet::intent::{Evidence, Goal, Granted, Intent, OthersHealthy};
 use crate::fleet::node::{Node, Slot};
 use crate::journal::fact::Fact;
 use crate::machine::apply::Context;
@@ -28,6 +28,8 @@ pub struct Grant {
     pub after: Generation,
     pub purpose: Purpose,
     pub evidence: Vec<Evidence>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub others: Option<OthersHealthy>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,7 +47,8 @@ impl Apply for Grant {
     }
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
-        let seen = Seen::new(&self.evidence);
+        let evidence = self.whole_evidence(state);
+        let seen = Seen::new(&evidence);
         self.judge(state, context, &seen)?;
         let goal = self.goal(state)?;
         let plan = state.plan(self.plan)?;
@@ -85,7 +88,6 @@ impl Apply for Grant {
             term,
             run_ms,
             was_healthy,
-            evidence: self.evidence.clone(),
         };
         node.intent = Some(Intent {
             generation: node.generation,
@@ -105,12 +107,21 @@ impl Apply for Grant {
             leader: context.position.leader,
             first,
             evidence: self.evidence.clone(),
+            others: self.others.clone(),
         });
         Ok(Reply::Done)
     }
 }
 
 impl Grant {
+    fn whole_evidence(&self, state: &State) -> Vec<Evidence> {
+        let others = self
+            .others
+            .iter()
+            .flat_map(|others| others.lines(&self.evidence, state.nodes.keys()));
+        others.chain(self.evidence.iter().cloned()).collect()
+    }
+
     fn judge(&self, state: &State, context: &Context<'_>, seen: &Seen<'_>) -> Result<(), Refusal> {
         let plan = state.plan(self.plan)?;
         let node = state.node(&self.node)?;

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::base::ids::{NodeName, PlanId};
+use crate::base::text::few;
 use crate::machine::apply::Context;
 use crate::machine::commands::{Apply, Who};
 use crate::machine::edges::stale;
@@ -33,7 +34,7 @@ impl Apply for LoseQuorum {
             state,
             context,
             plan,
-            format!("databases do not serve: {}", names.join(", ")),
+            format!("databases do not serve: {}", few(&names)),
         )?;
         Ok(Reply::Done)
     }

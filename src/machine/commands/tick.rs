@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::failure::Class;
 use crate::base::ids::PlanId;
+use crate::base::text::few;
 use crate::machine::apply::Context;
 use crate::machine::commands::{Apply, Who};
 use crate::machine::edges::{move_plan, turn_by_itself};
@@ -159,7 +160,7 @@ fn overdue_rollback(
     move_plan(state, context, id, |plan| {
         plan.fail(format!(
             "rollback_deadline passed; not rolled back: {}",
-            left.join(", ")
+            few(&left)
         ))
     })
 }

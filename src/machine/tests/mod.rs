@@ -30,6 +30,8 @@ mod standing;
 
 mod steering;
 
+#[cfg(test)]
+mod large;
 mod leader;
 
 mod members;

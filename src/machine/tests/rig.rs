@@ -205,6 +205,7 @@ impl Log {
             after: self.generation(number),
             purpose,
             evidence: self.state.nodes.keys().map(seen).collect(),
+            others: None,
         })
     }
 

@@ -66,6 +66,7 @@ fn grant(world: &World, node: usize, evidence: Vec<Evidence>) -> Command {
         after: Generation::default(),
         purpose: Purpose::Update,
         evidence,
+        others: None,
     })
 }
 
@@ -124,6 +125,7 @@ fn granted(
         leader: MemberId(leader),
         first,
         evidence,
+        others: None,
     };
     by_facts(before, fact)
 }
@@ -190,6 +192,7 @@ fn i1_a_rollback_that_is_not_marked_of_a_sick_node() {
             leader: MemberId(1),
             first: true,
             evidence: evidence(healthy, 0),
+            others: None,
         };
         by_command(&command, state, &[record(fact)])
     };
@@ -275,7 +278,6 @@ fn i4_the_leaders_node_first_and_a_begin_of_another_term() {
                 term,
                 run_ms: 0,
                 was_healthy: true,
-                evidence: Vec::new(),
             }),
             hard_fork: false,
             hooks: Vec::new(),

@@ -144,6 +144,7 @@ fn taken_back(
         after: state.nodes[node].generation,
         purpose: Purpose::Rollback { marked },
         evidence: evidence.collect(),
+        others: None,
     };
     by_the_leader(state, Command::Grant(grant))
 }

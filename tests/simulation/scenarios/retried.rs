@@ -154,6 +154,7 @@ fn a_node_tried_again_goes_back_to_what_it_ran_before_the_plan() {
             healthy: false,
             age_ms: 0,
         }],
+        others: None,
     });
     state.head.term.handoff_failed = true;
     assert_eq!(by_the_leader(&mut state, grant), Ok(()));

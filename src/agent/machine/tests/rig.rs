@@ -465,12 +465,9 @@ impl Rig {
                 let process = self.probe().process.expect("it runs");
                 return Ok(Gave::Started { process, digest });
             }
-            Effect::Check { .. } => {}
             Effect::AskPeers { .. } => return Ok(Gave::Peers(self.peers.clone())),
-            Effect::Stage { .. }
-            | Effect::CheckBackup { .. }
-            | Effect::WaitDrained { .. }
-            | Effect::Flush { .. } => {}
+            Effect::Stage { .. } | Effect::CheckBackup { .. } | Effect::Check { .. } => {}
+            Effect::WaitDrained { .. } | Effect::Flush { .. } => {}
             Effect::BackUp { digest, .. } => self.backed_up = Some(digest),
         }
         Ok(Gave::Nothing)

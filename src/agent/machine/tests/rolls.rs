@@ -475,28 +475,3 @@ fn what_a_sick_or_rolled_back_database_does_not_obey_is_not_waited_for() {
     let class = Class::LauncherActivationFailed;
     assert!(failed(Step::Restarting, class)(&up.finish()));
 }
-
-#[test]
-fn staging_waits_twice_as_long_after_each_try_and_up_to_a_quarter_more() {
-    let mut rig = Rig::new();
-    let passing = || Failure::new(FailureKind::Passing, "no");
-    rig.failures = (0..4).map(|_| ("stage", passing())).collect();
-    rig.intend(stage(Some("http://origin/db")));
-    let mut waits = Vec::new();
-    while rig.applied.answered.is_none() {
-        let before = rig.host.memory.retry_at_ms;
-        rig.pass(250);
-        let at = rig.host.memory.retry_at_ms;
-        if at != before && at > rig.now.ms {
-            waits.push(at - rig.now.ms);
-        }
-    }
-    let bases: [u64; 3] = [2_000, 4_000, 8_000];
-    assert_eq!(waits.len(), bases.len(), "after the first: {waits:?}");
-    let fits = |(wait, base): (&u64, u64)| (base..=base + base / 4).contains(wait);
-    assert!(waits.iter().zip(bases).all(fits), "{waits:?}");
-    let more = |(wait, base): (&u64, u64)| *wait > base + 255;
-    assert!(waits.iter().zip(bases).any(more), "{waits:?}");
-    let less = |(wait, base): (&u64, u64)| *wait < base + base / 4;
-    assert!(waits.iter().zip(bases).any(less), "{waits:?}");
-}

@@ -94,3 +94,28 @@ fn a_released_slot_leaves_a_node_that_had_failed_as_it_is() {
     assert_eq!(rig.host.ledger.newest, rig.applied.generation);
     assert_eq!((rig.acts.len(), rig.ready), (acts, false));
 }
+
+#[test]
+fn staging_waits_twice_as_long_after_each_try_and_up_to_a_quarter_more() {
+    let mut rig = Rig::new();
+    let passing = || Failure::new(FailureKind::Passing, "no");
+    rig.failures = (0..4).map(|_| ("stage", passing())).collect();
+    rig.intend(stage(Some("http://origin/db")));
+    let mut waits = Vec::new();
+    while rig.applied.answered.is_none() {
+        let before = rig.host.memory.retry_at_ms;
+        rig.pass(250);
+        let at = rig.host.memory.retry_at_ms;
+        if at != before && at > rig.now.ms {
+            waits.push(at - rig.now.ms);
+        }
+    }
+    let bases: [u64; 3] = [2_000, 4_000, 8_000];
+    assert_eq!(waits.len(), bases.len(), "after the first: {waits:?}");
+    let fits = |(wait, base): (&u64, u64)| (base..=base + base / 4).contains(wait);
+    assert!(waits.iter().zip(bases).all(fits), "{waits:?}");
+    let more = |(wait, base): (&u64, u64)| *wait > base + 255;
+    assert!(waits.iter().zip(bases).any(more), "{waits:?}");
+    let less = |(wait, base): (&u64, u64)| *wait < base + base / 4;
+    assert!(waits.iter().zip(bases).any(less), "{waits:?}");
+}

@@ -165,6 +165,7 @@ fn i10_a_node_that_goes_back_to_what_it_did_not_come_from() {
         leader: MemberId(1),
         first: true,
         evidence: Vec::new(),
+        others: None,
     };
     let at = |digest: Digest| {
         let mut state = state.clone();

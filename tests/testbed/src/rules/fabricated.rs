@@ -84,6 +84,7 @@ fn pass(plan: PlanId, turn: u64, name: &str, term: u64, leader: u64) -> Vec<Line
         leader: MemberId(leader),
         first: true,
         evidence: all_healthy(),
+        others: None,
     };
     let permitted = |kind| Fact::Permitted {
         node: node(name),
@@ -131,6 +132,7 @@ pub fn granted(index: u64, name: &str, number: u64, goal: &str, evidence: Vec<Ev
         leader: MemberId(2),
         first: true,
         evidence,
+        others: None,
     };
     fact(index, 2, granted)
 }

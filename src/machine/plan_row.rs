@@ -1,0 +1,63 @@
+//! A plan in the store. One of many nodes has a row for each, so that a step of one node does not write all the others.
+
+use std::ptr;
+
+use super::table::{Change, Row, decode, encode};
+use crate::base::ids::{NodeName, PlanId};
+use crate::base::shared::Map;
+use crate::plans::plan::Plan;
+
+/// Up to so many nodes a plan is a few kilobytes, and one row.
+const NODES_IN_ROW_MAX: usize = 16;
+
+impl Row for Plan {
+    type Key = PlanId;
+    const KIND: &'static str = "plan";
+
+    fn key(&self) -> PlanId {
+        self.id
+    }
+
+    fn name(key: &PlanId) -> String {
+        format!("{:020}", key.0)
+    }
+
+    fn is_open(&self) -> bool {
+        !self.status.is_final()
+    }
+
+    fn has_parts(&self) -> bool {
+        self.nodes.len() > NODES_IN_ROW_MAX
+    }
+
+    fn changes(before: Option<&Self>, now: Option<&Self>) -> Result<Vec<Change>, String> {
+        let mut bare = now.filter(|plan| plan.has_parts()).cloned();
+        let nodes = bare
+            .as_mut()
+            .map_or_else(Map::default, |plan| std::mem::take(&mut plan.nodes));
+        let mut changes = vec![(Vec::new(), bare.as_ref().or(now).map(encode).transpose()?)];
+        let part = |name: &NodeName| format!("/{name}").into_bytes();
+        let mut written = before.iter().flat_map(|plan| &plan.nodes).peekable();
+        for (name, node) in &nodes {
+            // What has not changed is shared with the copy from before.
+            if written.next_if(|(_, old)| ptr::eq(*old, node)).is_some() {
+                continue;
+            }
+            while let Some((gone, _)) = written.next_if(|(old, _)| *old < name) {
+                changes.push((part(gone), None));
+            }
+            written.next_if(|(old, _)| *old == name);
+            changes.push((part(name), Some(encode(node)?)));
+        }
+        changes.extend(written.map(|(gone, _)| (part(gone), None)));
+        Ok(changes)
+    }
+
+    fn read_part(&mut self, name: &str, value: &[u8]) -> Result<(), String> {
+        let node = name
+            .parse()
+            .map_err(|_| format!("plan {} has a row for `{name}`, which is no name", self.id))?;
+        self.nodes.insert(node, decode(name, value)?);
+        Ok(())
+    }
+}
