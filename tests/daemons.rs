@@ -24,6 +24,8 @@ mod rolls;
 
 #[path = "daemons/data.rs"]
 mod data;
+#[path = "daemons/diverged.rs"]
+mod diverged;
 #[path = "daemons/endurance.rs"]
 mod endurance;
 #[path = "daemons/guarded.rs"]

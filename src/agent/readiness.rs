@@ -133,7 +133,7 @@ mod tests {
 
     /// `maintenance_by_hand`: no word of it overrules a person's.
     #[tokio::test]
-    async fn the_answer_follows_the_switch_and_keeps_the_reason_to_itself() {
+    async fn maintenance_by_hand_the_answer_follows_the_switch_and_keeps_the_reason_to_itself() {
         let switch = Switch::new(State::Ready, "healthy");
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();

@@ -65,6 +65,9 @@ fn show_preview(session: &Session, answer: &Preview) {
     if let Some(to) = &answer.handoff_to {
         note!("before the leader's node, leadership goes to {to}");
     }
+    for caution in &answer.cautions {
+        note!("careful: {caution}");
+    }
     for blocked in &answer.blocked {
         note!("gate shut: {blocked}");
     }

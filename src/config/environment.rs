@@ -173,7 +173,7 @@ mod tests {
 
     /// `environment_file`: each value as `systemd-run --property=EnvironmentFile=` gives it.
     #[test]
-    fn values_are_those_that_systemd_gives() {
+    fn environment_file_values_are_those_that_systemd_gives() {
         for (text, expected) in [
             ("PASSWORD=horse", "horse"),
             ("PASSWORD=\"horse\"\n", "horse"),

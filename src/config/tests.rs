@@ -173,9 +173,8 @@ fn what_is_printed_holds_no_secret() {
     assert_eq!(problem_keys(EXAMPLE, &address), ["database.address"]);
 }
 
-/// `variables`
 #[test]
-fn a_variable_is_text_where_text_is_wanted_and_keeps_its_case() {
+fn variables_a_variable_is_text_where_text_is_wanted_and_keeps_its_case() {
     let config = read(
         EXAMPLE,
         &[
@@ -199,7 +198,7 @@ fn a_variable_is_text_where_text_is_wanted_and_keeps_its_case() {
 
 /// `same_loopback`, `loopback_members`
 #[test]
-fn what_others_are_told_must_lead_here() {
+fn same_loopback_and_loopback_members_what_others_are_told_must_lead_here() {
     let apart = ("AEGIS_UPDATES_LISTEN__MEMBERS", "192.0.2.1:7461");
     assert_eq!(
         problem_keys(EXAMPLE, &[apart]),

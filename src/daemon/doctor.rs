@@ -2,7 +2,7 @@
 
 use std::net::{SocketAddr, TcpListener};
 use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use rustix::fs::StatVfsMountFlags;
@@ -48,7 +48,6 @@ pub async fn examine(config: &Config, path: &Path) -> Vec<Finding> {
         "configuration",
         Some(configured.join("; ")).filter(|all| !all.is_empty()),
     );
-    about("only its owner changes it", writable(path));
     for (name, address) in [
         ("listen.api", config.listen.api),
         ("listen.members", config.listen.members),
@@ -57,19 +56,7 @@ pub async fn examine(config: &Config, path: &Path) -> Vec<Finding> {
     ] {
         about(&format!("{name} {address}"), taken(address, path));
     }
-    about(&who_reaches(config), unreached(config));
-    let places = DataDirectory::of(config);
-    let installed = config.database.install();
-    let install = files::parent(installed.replaced());
-    about(
-        &format!("{} can be written", install.display()),
-        not_writable(install).or_else(|| unlinked(&installed)),
-    );
-    about(
-        &format!("room in {}", places.data_dir.display()),
-        no_room(&places.data_dir),
-    );
-    about("clock", unsynchronised());
+    of_host(config, path, &mut about);
     match host::adapter(config) {
         Ok(adapter) => {
             let sample = adapter.health().await;
@@ -80,6 +67,7 @@ pub async fn examine(config: &Config, path: &Path) -> Vec<Finding> {
     let identity = Identity::load(&config.node.data_dir, &config.node.name);
     let cluster = identity.ok().flatten().map(|identity| identity.cluster);
     let is_member = cluster.is_some();
+    let installed = config.database.install();
     let owner = marker::owner(installed.replaced());
     let owner = owner
         .ok()
@@ -105,6 +93,35 @@ pub async fn examine(config: &Config, path: &Path) -> Vec<Finding> {
     };
     about("its process manager", manager);
     findings
+}
+
+/// Says what is wrong on this host, each time that it is called. Blocking.
+pub fn for_previews(config: Config, path: PathBuf) -> impl Fn() -> Vec<String> {
+    move || {
+        let mut all = Vec::new();
+        of_host(&config, &path, |about, wrong| {
+            all.extend(wrong.map(|wrong| format!("{about}: {wrong}")))
+        });
+        all
+    }
+}
+
+/// What may go wrong under a running daemon without its samples telling.
+fn of_host(config: &Config, path: &Path, mut about: impl FnMut(&str, Option<String>)) {
+    about("only its owner changes the configuration", writable(path));
+    about(&who_reaches(config), unreached(config));
+    let places = DataDirectory::of(config);
+    let installed = config.database.install();
+    let install = files::parent(installed.replaced());
+    about(
+        &format!("{} can be written", install.display()),
+        not_writable(install).or_else(|| unlinked(&installed)),
+    );
+    about(
+        &format!("room in {}", places.data_dir.display()),
+        no_room(&places.data_dir),
+    );
+    about("clock", unsynchronised());
 }
 
 fn unlinked(installed: &Install) -> Option<String> {

@@ -47,11 +47,15 @@ pub struct Host {
     pub addresses: MoveNode,
     /// Where this member's keys lie.
     pub tls: PathBuf,
+    /// What is wrong on this host. Blocking.
+    pub doctor: Arc<dyn Fn() -> Vec<String> + Send + Sync>,
 }
 
 impl LocalHost for Host {
     fn look(&self, ask: HostCheckRequest, origins: Vec<String>) -> BoxFuture<'_, HostCheck> {
         Box::pin(async move {
+            let doctor = self.doctor.clone();
+            let wrong = timeout(SIZE_TIMEOUT, tokio::task::spawn_blocking(move || doctor()));
             let install = &self.places.install;
             let archive = archive_at(&ask.url).filter(|_| install.link().is_some());
             let unfit = match require_writable(files::parent(install.replaced())) {
@@ -75,6 +79,7 @@ impl LocalHost for Host {
                 unfit,
                 artifact,
                 has_bytes,
+                wrong: wrong.await.ok().and_then(Result::ok).unwrap_or_default(),
             }
         })
     }
@@ -239,6 +244,7 @@ mod tests {
                 ..Reach::default()
             };
             let host = Host {
+                doctor: Arc::new(Vec::new),
                 switch: Switch::new(State::Ready, ""),
                 places: Places {
                     install: path.join("server").into(),

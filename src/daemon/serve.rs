@@ -92,7 +92,8 @@ pub async fn serve(config: Config, options: Options) -> Result<(), Error> {
     };
 
     let (fatal, mut died) = fatal();
-    let began = begin(&config, &places, &identity, &switch, fatal).await?;
+    let path = &options.config_path;
+    let began = begin(&config, path, &places, &identity, &switch, fatal).await?;
     let (stop, stopped) = watch::channel(false);
     let mut work = JoinSet::new();
     let mut answering = JoinSet::new();
@@ -114,7 +115,7 @@ pub async fn serve(config: Config, options: Options) -> Result<(), Error> {
     });
     let hand = worker::Worker {
         config: &config,
-        config_path: &options.config_path,
+        config_path: path,
         places: &places,
         adapter,
         link,
@@ -163,6 +164,7 @@ struct Began {
 
 async fn begin(
     config: &Config,
+    config_path: &std::path::Path,
     places: &DataDirectory,
     identity: &Identity,
     switch: &Switch,
@@ -204,6 +206,10 @@ async fn begin(
             peer: config.listen.members_address(),
         },
         tls: places.tls.clone(),
+        doctor: Arc::new(super::doctor::for_previews(
+            config.clone(),
+            config_path.to_owned(),
+        )),
     };
     let member_service = MemberService::new(replica.clone(), who, keys, Arc::new(host));
     let member_service = Arc::new(member_service);

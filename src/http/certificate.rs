@@ -110,9 +110,8 @@ mod tests {
         assert!(made.unwrap().status.success());
     }
 
-    /// `certificate_renewed`
     #[test]
-    fn new_files_are_used_and_half_a_pair_is_not() {
+    fn certificate_renewed_new_files_are_used_and_half_a_pair_is_not() {
         let directory = tempfile::tempdir().unwrap();
         let at = |name: &str| directory.path().join(name);
         write(&at("pem"), &at("key"));

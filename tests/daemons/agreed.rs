@@ -157,7 +157,7 @@ async fn writers(cluster: &Cluster) -> Vec<Api> {
 }
 
 /// Asks for a snapshot; how it ended.
-async fn snapshot(api: &Api, key: &str) -> String {
+pub async fn snapshot(api: &Api, key: &str) -> String {
     let proposed = api.post("/snapshots", &json!({}), key, PATIENCE).await;
     let id = proposed.unwrap()["snapshot"]["id"].clone();
     wait_for(PATIENCE, "it has ended", async || {
@@ -173,7 +173,7 @@ async fn snapshot(api: &Api, key: &str) -> String {
 
 /// How many snapshots were completed, and the longest time between asking for one and its end. Panics where a
 /// setting was changed between them.
-async fn judged(cluster: &Cluster) -> (u64, u64) {
+pub async fn judged(cluster: &Cluster) -> (u64, u64) {
     let mut journal = Journal::new(cluster.api.clone());
     journal.read_on().await.unwrap();
     let (mut since, mut taken, mut longest) = (None, 0, 0);

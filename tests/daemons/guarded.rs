@@ -2,6 +2,7 @@
 //! point of no return.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
 
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::releases::Recipe;
@@ -96,6 +97,18 @@ async fn backups_come_first_and_past_the_point_of_no_return_only_a_newer_release
     let backups = |host: usize| cluster.hosts[host].database_dir().join("backups");
     fs::write(backups(2), "in the way").unwrap();
     let bad = published(&cluster, "1.1.0", "never-healthy").await;
+    let open = fs::Permissions::from_mode(0o666);
+    fs::set_permissions(cluster.hosts[1].config_path(), open).unwrap();
+    let said = ends(&cluster, 0, &format!("plan preview {bad}")).await;
+    assert!(
+        said.contains("on n2:") && said.contains("chmod go-w"),
+        "{said}"
+    );
+    fs::set_permissions(
+        cluster.hosts[1].config_path(),
+        fs::Permissions::from_mode(0o600),
+    )
+    .unwrap();
     let starts = observer.record().starts("n2", 0);
     let roll = format!("roll {bad} --irreversible --snapshot --verify-deadline 2s");
     let said = ends(&cluster, 13, &roll).await;

@@ -40,9 +40,8 @@ async fn is_told_at(cluster: &Cluster, name: &str, address: &str) {
     .await;
 }
 
-/// `new_address`
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_moved_is_found_and_counts() {
+async fn new_address_a_member_that_moved_is_found_and_counts() {
     let mut cluster = stage::cluster().await;
     let leader = cluster.leader().await.unwrap();
     let moved = cluster.names().into_iter().find(|name| *name != leader);
@@ -86,9 +85,8 @@ fn holds_the_key(directory: &Path) -> bool {
     directory.join("updater/tls/ca.key").exists()
 }
 
-/// `first_host_gone`
 #[tokio::test(flavor = "multi_thread")]
-async fn without_the_first_host_the_others_admit_a_new_one() {
+async fn first_host_gone_without_the_first_host_the_others_admit_a_new_one() {
     let mut cluster = stage::cluster().await;
     let root = cluster.directory().to_owned();
     wait_until(PATIENCE, "every voter holds the CA's key", async || {
@@ -143,9 +141,8 @@ async fn is_admitted(cluster: &mut Cluster, name: &str) {
     cluster.start_daemon(name).unwrap();
 }
 
-/// `removed_host_returns`
 #[tokio::test(flavor = "multi_thread")]
-async fn a_host_that_was_removed_joins_again_with_the_database_that_runs() {
+async fn removed_host_returns_a_host_that_was_removed_joins_again_with_the_database_that_runs() {
     let mut cluster = stage::cluster().await;
     let observer = stage::observe(&cluster).await;
     votes(&cluster, 3).await;
@@ -235,7 +232,7 @@ async fn a_member_takes_the_place_of_another() {
 
 /// `after_90_days`, and four times that: what ends by then are tokens, and a host makes new ones.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_that_starts_400_days_later_goes_on() {
+async fn after_90_days_a_cluster_that_starts_400_days_later_goes_on() {
     if !Path::new(FAKETIME).exists() {
         println!("skipped: needs libfaketime");
         return;

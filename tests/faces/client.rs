@@ -82,7 +82,7 @@ async fn a_doubt_is_not_covered_by_a_later_refusal() {
 
 /// `frozen_endpoint`: it takes connections, as the kernel does for a process that stands still, and says nothing.
 #[tokio::test]
-async fn a_frozen_member_leaves_the_others_their_share_of_the_time() {
+async fn frozen_endpoint_a_frozen_member_leaves_the_others_their_share_of_the_time() {
     let frozen = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let endpoint = |listener: &TcpListener| {

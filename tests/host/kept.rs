@@ -29,7 +29,7 @@ use crate::support::wait::wait_until;
 use crate::world::{Host, Mounted, kill};
 
 #[tokio::test]
-async fn nothing_that_ends_the_supervisor_ends_the_database() {
+async fn daemon_restarted_nothing_that_ends_the_supervisor_ends_the_database() {
     let host = Host::new(&Recipe::sound("1.0.0"));
     let running = host.up().await;
     for signal in [Signal::HUP, Signal::TERM, Signal::INT, Signal::KILL] {
@@ -69,7 +69,7 @@ async fn a_supervisor_in_the_foreground_lets_the_database_save_and_the_next_one_
 }
 
 #[tokio::test]
-async fn settings_arrive_with_a_planned_start_and_go_back_with_the_binary() {
+async fn new_arguments_arrive_and_arguments_of_a_release_go_back_with_it() {
     let mut host = Host::new(&Recipe::sound("1.0.0"));
     let old = host.up().await;
     let told = |pid| proc::environment(pid).unwrap().get("ADDED").cloned();
@@ -123,7 +123,7 @@ async fn settings_arrive_with_a_planned_start_and_go_back_with_the_binary() {
 }
 
 #[tokio::test]
-async fn the_last_good_binary_serves_where_somebody_installed_another() {
+async fn apt_then_reboot_the_last_good_binary_serves_where_somebody_installed_another() {
     let host = Host::new(&Recipe::sound("1.0.0"));
     let before = host.up().await;
     let backups = host.settings.backups.clone();
@@ -165,7 +165,7 @@ async fn a_database_comes_back_when_who_stopped_it_is_gone() {
 
 /// `open_files`, `second_group`: a limit as its daemon could have, and all the groups that were given.
 #[tokio::test]
-async fn a_database_gets_its_groups_and_as_many_files_as_there_may_be() {
+async fn open_files_and_second_group_are_given_to_the_database() {
     let mut host = Host::new(&Recipe::sound("1.0.0"));
     if !rustix::process::geteuid().is_root() {
         println!("skipped: needs root");
@@ -187,7 +187,7 @@ async fn a_database_gets_its_groups_and_as_many_files_as_there_may_be() {
 
 /// `read_only_directory`: an error that the daemon tells from a marker that another cluster left.
 #[test]
-fn a_directory_that_takes_no_file_is_told_from_a_foreign_one() {
+fn read_only_directory_a_directory_that_takes_no_file_is_told_from_a_foreign_one() {
     let directory = tempfile::tempdir().unwrap();
     let mounted = Mounted::at(directory.path(), "ro");
     if mounted.is_none() {

@@ -65,9 +65,8 @@ async fn is_swapped_and_comes_back(host: &Host, manager: &Outside) {
     .await;
 }
 
-/// `pm2_runs_it`
 #[tokio::test]
-async fn a_database_under_pm2_stays_there() {
+async fn pm2_runs_it_a_database_under_pm2_stays_there() {
     let Some(program) = std::env::var_os(PM2) else {
         println!("skipped: needs pm2, which `cargo xtask setup` installs where there is npm");
         return;

@@ -456,9 +456,6 @@ async fn somebody_elses_database_on_the_port_is_named_and_never_duplicated() {
     );
 }
 
-/// `daemon_restarted`, and `killall aegis-updates`.
-/// `new_arguments` and `arguments_of_a_release`.
-/// `apt_then_reboot`: another file was installed, and nothing runs.
 #[tokio::test]
 async fn connections_to_the_database_are_counted_but_not_its_own() {
     let host = Host::new(&Recipe::sound("1.0.0"));

@@ -32,7 +32,7 @@ pub fn make(
 
 /// `self_signed`: as everybody makes them, and without a name that could be compared.
 #[tokio::test]
-async fn a_named_certificate_is_trusted_as_exactly_that_one() {
+async fn self_signed_a_named_certificate_is_trusted_as_exactly_that_one() {
     let directory = tempfile::tempdir().unwrap();
     let (pem, key) = make(directory.path(), "own", &[]);
     let (other, _) = make(directory.path(), "other", &[]);

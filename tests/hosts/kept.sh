@@ -86,7 +86,7 @@ until_so() { # SECONDS COMMAND …
 all_serve() { [ "$(echo 'show stat' | socat - "$LAB/haproxy.sock" | grep -c '^databases,db-.*,UP,')" = 3 ]; }
 is_ok() { on 1 aegis-updates status 2> /dev/null | grep -q '^OK'; }
 roll() { # VERSION
-    on 1 aegis-updates --yes roll "$1" --soak 2s --url "http://10.91.0.254:8000/$1" --sha256 \
+    on 1 aegis-updates --yes roll "$1" --snapshot --soak 2s --url "http://10.91.0.254:8000/$1" --sha256 \
         "$(sha256sum "$LAB/origin/$1")" | tail -n "${2:-3}"
 }
 same() { [ "$1" = "$2" ] || fail "$3: the databases' processes were $1 and are $2"; }
@@ -153,6 +153,8 @@ roll "$new"
 wait $!
 second=$(pids)
 all_new "$first" "$second" "after the roll"
+on 1 aegis-updates journal list --family SnapshotProposed
+for i in $HOSTS; do [ -n "$(on "$i" ls /var/lib/aegis/backups)" ] || fail "db$i has made no backup"; done
 
 if [ -n "$bad" ]; then
     say "$bad never gets healthy"

@@ -391,7 +391,7 @@ async fn a_request_that_is_never_answered_ends_at_its_deadline() {
 
 /// `new_address`: it would lead, and every request to the leader would be lost.
 #[tokio::test(flavor = "multi_thread")]
-async fn who_cannot_be_called_is_not_elected() {
+async fn new_address_who_cannot_be_called_is_not_elected() {
     let mut world = World::new();
     let hosts = world.form(3).await;
     agree(&[&hosts[0], &hosts[1], &hosts[2]]).await;

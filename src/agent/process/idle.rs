@@ -132,9 +132,8 @@ mod tests {
         info
     }
 
-    /// `pooled_connections`
     #[test]
-    fn idle_is_who_was_answered_a_while_ago() {
+    fn pooled_connections_idle_is_who_was_answered_a_while_ago() {
         assert!(is_idle(&info(5_000, 5_002)));
         assert!(!is_idle(&info(300, 302)), "it may ask again at once");
         assert!(!is_idle(&info(9_000, 8_000)), "it waits for its answer");

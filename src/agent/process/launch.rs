@@ -186,9 +186,8 @@ mod tests {
         }
     }
 
-    /// `one_argument_differs`
     #[test]
-    fn what_differs_is_named_and_no_secret_with_it() {
+    fn one_argument_differs_what_differs_is_named_and_no_secret_with_it() {
         let runs = launch("-p 9091 --data-dir /a -v", &[("PATH", "/bin"), ("X", "1")]);
         assert_eq!(runs.differs_from(&runs), None);
         let same = launch("-v --data-dir /a -p 9091", &[("X", "1")]);

@@ -10,6 +10,7 @@ use tokio::time::sleep;
 use crate::access::principal::Principal;
 use crate::base::ids::{NodeName, PlanId};
 use crate::base::limits::HEALTH_AGE_MAX;
+use crate::base::text::few;
 use crate::control::peers::wire::{Answer, PreviewAnswer, PreviewAsk};
 use crate::control::service::{Preview, PreviewNode};
 use crate::decision::{attention, gates, handoff, order};
@@ -44,6 +45,17 @@ impl MemberService {
             None => BTreeMap::new(),
         };
         let lies_bytes = looks.values().find_map(|look| look.has_bytes);
+        let mut wrong: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+        for (name, look) in &looks {
+            for what in &look.wrong {
+                wrong.entry(what).or_default().push(name.as_str());
+            }
+        }
+        preview.cautions.extend(
+            wrong
+                .iter()
+                .map(|(what, nodes)| format!("on {}: {what}", few(nodes))),
+        );
         for node in preview.waves.iter_mut().flatten() {
             if let Some(look) = looks.remove(&node.node) {
                 look.put_into(lies_bytes, node);

@@ -125,6 +125,9 @@ pub struct HostCheck {
     pub artifact: Option<Result<Option<u64>, String>>,
     /// Its size, if this host has it already: the others take it from there.
     pub has_bytes: Option<u64>,
+    /// What `doctor` would say there.
+    #[serde(default)]
+    pub wrong: Vec<String>,
 }
 
 impl HostCheck {

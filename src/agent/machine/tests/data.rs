@@ -70,3 +70,26 @@ fn alone_a_host_goes_back_only_where_no_client_wrote() {
         assert_eq!(rig.running, Some(expected.digest), "{has_served}");
     }
 }
+
+#[test]
+fn alone_a_host_never_goes_back_from_what_is_irreversible() {
+    for irreversible in [false, true] {
+        let mut rig = Rig::new();
+        rig.sick.insert(new().digest);
+        rig.intend(Goal::Update {
+            target: new(),
+            rollback_target: old(),
+            back_up_data: false,
+            returns: false,
+            irreversible,
+        });
+        assert!(matches!(rig.finish(), Answer::Failed { .. }));
+        rig.contact = false;
+        rig.pass(300_000);
+        assert_eq!(rig.installed == new().digest, irreversible);
+        assert_eq!(
+            rig.host.ledger.startable().contains(&old().digest),
+            !irreversible
+        );
+    }
+}
