@@ -21,10 +21,13 @@ from urllib.request import Request, urlopen
 if len(sys.argv) != 5:
     sys.exit(__doc__)
 endpoint, token, key, tested = sys.argv[1:]
+secret = Path(token).read_text().strip()
+if len(secret.split()) != 1:
+    sys.exit(f"{token} holds no token")
 
 
 def ask(path, body=None):
-    headers = {"Authorization": "Bearer " + Path(token).read_text().strip(), "Content-Type": "application/json"}
+    headers = {"Authorization": "Bearer " + secret, "Content-Type": "application/json"}
     data = body and json.dumps(body).encode()
     return urlopen(Request(endpoint + "/api/v1/updates" + path, data, headers), timeout=30)
 

@@ -114,7 +114,10 @@ impl Snapshot {
         };
         let differ: Vec<NodeName> = snapshot.differ().cloned().collect();
         let members = snapshot.found.keys();
-        let is_missing = |name: &&NodeName| !snapshot.found.contains_key(*name);
+        let is_missing = |name: &&NodeName| match status {
+            SnapshotStatus::Waiting => snapshot.awaits_backup_of(name),
+            _ => !snapshot.found.contains_key(*name),
+        };
         let missing = state.nodes.keys().filter(is_missing);
         Self {
             id: snapshot.id,

@@ -15,6 +15,7 @@ use crate::journal::record::who;
 use crate::journal::words::because;
 use crate::machine::commands::roll_back_plan::{newest_update, targets};
 use crate::machine::held;
+use crate::machine::no_return;
 use crate::machine::restart::version_of;
 use crate::machine::state::State;
 use crate::plans::plan::{Plan, Scope, Status};
@@ -450,7 +451,7 @@ impl NewestUpdate {
         });
         Self {
             back_to_revoked: revoked.map(ToString::to_string),
-            past_no_return: plan.past_no_return,
+            past_no_return: no_return::check(state, plan).is_err(),
             gives_up_writes_on: written.collect(),
             plan: plan.id,
             status: PlanStatus::from(&plan.status),

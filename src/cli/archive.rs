@@ -65,8 +65,8 @@ async fn backup(session: &Session) -> Result<(), Failure> {
 async fn proven(session: &Session) -> Result<Records, Failure> {
     for _ in 0..TRIES {
         let taken = snapshot::take(session, ProposeSnapshot::default()).await?;
-        if taken.status == SnapshotStatus::Aborted {
-            let why = taken.detail.unwrap_or_default();
+        if taken.status != SnapshotStatus::Committed {
+            let why = taken.detail.unwrap_or_else(|| "the time is up".to_owned());
             return Err(Failure::usage(format!("no snapshot could be taken: {why}")));
         }
         let records: Records = session.client.get_confirmed("/records").await?;

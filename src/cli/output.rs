@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use super::args::Format;
 use super::say::{self, note};
+use super::status::wrapped;
 use crate::api::Success;
 
 /// A heading, and what stands below it.
@@ -24,6 +25,9 @@ macro_rules! columns {
 }
 
 pub(crate) use columns;
+
+/// What a terminal has left beside the headings.
+pub const FIELD_WIDTH: usize = 78;
 
 /// A list of rows. `-o name` prints the first column.
 pub fn rows<T>(format: Format, whole: &impl Serialize, list: &[T], columns: &[Column<T>]) {
@@ -51,7 +55,8 @@ pub fn fields<T>(format: Format, whole: &impl Serialize, one: &T, columns: &[Col
             for (heading, cell) in columns {
                 let text = cell(one);
                 if text != "-" {
-                    table.add_row([(*heading).to_owned(), text]);
+                    let lines = text.lines().flat_map(|line| wrapped(line, FIELD_WIDTH, ""));
+                    table.add_row([(*heading).to_owned(), lines.collect::<Vec<_>>().join("\n")]);
                 }
             }
             line(&table.to_string());

@@ -12,7 +12,7 @@ use serde_json::Value;
 use super::exit::{Exit, Failure};
 use super::output::{self, Column, columns};
 use super::say::{data, note};
-use super::sign::{Make, make};
+use super::sign::{Make, is_program, make};
 use super::{Done, Session, confirm, sent};
 use crate::agent::trust::carried;
 use crate::agent::trust::read::platform;
@@ -54,7 +54,7 @@ pub enum ReleaseVerb {
     List,
     /// All that is signed of one release, and whether the cluster would roll it by itself
     Show { version: String },
-    /// Check a release's signatures and certificates, or compare it with your own build; prints its SHA-256
+    /// Check a release's signatures and certificates, or compare it with your own build and print their SHA-256
     Verify {
         version: String,
         /// The program that you built from the release's source
@@ -163,6 +163,7 @@ async fn list(session: &Session) -> Result<(), Failure> {
 }
 
 async fn upload(session: &Session, version: &str, file: PathBuf) -> Result<(), Failure> {
+    is_program(&file).map_err(Failure::usage)?;
     let sent = sent::sent(session, file, version).await?;
     let archive = sent.archive.map(|archive| format!("#sha256={archive}"));
     let (url, program) = (sent.url + &archive.unwrap_or_default(), sent.program);

@@ -180,8 +180,14 @@ async fn make_way(
         return Err(Failure::usage(what));
     }
     let id = named.unwrap_or(running.plan);
-    // A mistyped version is found out before anything is cancelled.
-    let _: Preview = session.client.preview("/plans/preview", body).await?;
+    // What is wrong with the new one is found out before anything is cancelled.
+    let mut preview: Preview = session.client.preview("/plans/preview", body).await?;
+    preview
+        .refused
+        .take_if(|refused| refused.code == "plan_live");
+    if let Some(problem) = problems(&preview).first() {
+        return Err(Failure::NotConfirmed(format!("{id} goes on\n  {problem}")));
+    }
     if summary.verdict == Verdict::Maintenance {
         let what = format!(
             "somebody works on a host ({}); once that is done: `aegis-updates node undrain NODE`",

@@ -39,10 +39,10 @@ pub enum ScopeVerb {
 }
 
 const SCOPES: &[Column<Scope>] = columns![Scope:
-    "SCOPE" name, "NODES" nodes, "RUNS" versions, "NOW" transition, "APPROVED BY" approvers,
+    "SCOPE" name, "NODES" nodes, "RUNS" versions, "NOW" transition, "APPROVERS" approvers,
 ];
 const SCOPE: &[Column<Scope>] = columns![Scope:
-    "scope" name, "kind" kind, "nodes" nodes, "approved by" approvers, "runs" versions, "newest update" plan,
+    "scope" name, "kind" kind, "nodes" nodes, "approvers" approvers, "runs" versions, "newest update" plan,
     "residency" residency, "transition" transition, "failure" failure, "partition required" partition_required,
 ];
 

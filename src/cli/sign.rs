@@ -2,6 +2,8 @@
 
 mod add;
 
+pub use add::is_program;
+
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::Subcommand;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::args::Format;
 use super::exit::{Exit, Failure};
@@ -70,6 +70,13 @@ pub async fn run(session: &Session, Verbs::Snapshot(verb): Verbs) -> Done {
             )
             .await?;
             output::fields(format, &taken, &taken, SNAPSHOT);
+            if taken.status.is_open() {
+                note!(
+                    "the time is up; it goes on: `aegis-updates snapshot abort {}` ends it",
+                    taken.id
+                );
+                return Ok(Exit::StillRunning);
+            }
             if taken.status == SnapshotStatus::Aborted {
                 return Ok(Exit::Refused);
             }
@@ -108,7 +115,7 @@ fn backups(backups: &BTreeMap<NodeName, Option<String>>) -> String {
     output::cell(&lines.reduce(|all, line| all + "\n" + &line))
 }
 
-/// Waits for its end.
+/// Waits for its end, or until `--timeout`.
 pub(super) async fn take(session: &Session, body: ProposeSnapshot) -> Result<Snapshot, Failure> {
     let answer: SnapshotProposed = session.client.post("/snapshots", &body).await?;
     let proposed = answer.snapshot;
@@ -127,7 +134,11 @@ pub(super) async fn take(session: &Session, body: ProposeSnapshot) -> Result<Sna
 }
 
 async fn ended(session: &Session, mut snapshot: Snapshot) -> Result<Snapshot, Failure> {
-    while snapshot.status.is_open() {
+    let end = session
+        .globals
+        .timeout
+        .map(|timeout| Instant::now() + timeout.as_duration());
+    while snapshot.status.is_open() && end.is_none_or(|end| Instant::now() < end) {
         sleep(PAUSE).await;
         let answer: Snapshots = session.client.get("/snapshots").await?;
         let mut known = answer.snapshots.into_iter();

@@ -207,7 +207,8 @@ pub fn receipt(plan: &Plan, summary: Option<&Summary>) -> Vec<String> {
     };
     let mut lines = status::wrapped(&came, status::WIDTH, "    ");
     let cost = &plan.cost;
-    if cost.away_most > 0 {
+    // A node that is still out is counted when the plan ends.
+    if cost.away_most > 0 && plan.ended_at.is_some() {
         let most = cost.away_most;
         let longest = told(cost.away_longest_ms);
         lines.push(format!(

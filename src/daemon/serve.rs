@@ -95,8 +95,7 @@ pub async fn serve(config: Config, options: Options) -> Result<(), Error> {
     let path = &options.config_path;
     let began = begin(&config, path, &places, &identity, &switch, fatal).await?;
     let (stop, stopped) = watch::channel(false);
-    let mut work = JoinSet::new();
-    let mut answering = JoinSet::new();
+    let (mut work, mut answering) = (JoinSet::new(), JoinSet::new());
     let ending = CancellationToken::new();
     run_control(&mut work, &config, &began, adapter.clone(), &stopped);
     faces::serve(

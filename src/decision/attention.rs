@@ -20,6 +20,7 @@ use crate::machine::approvals;
 use crate::machine::commands::{leave_revoked, roll_newest};
 use crate::machine::held;
 use crate::machine::no_return;
+use crate::machine::preconditions;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::State;
 use crate::plans::gates::Gate;
@@ -44,6 +45,7 @@ pub fn explain(state: &State, view: &ClusterView) -> Vec<Wait> {
     let nodes = nodes.filter(|node| !said.contains(node.name.as_str()));
     waits.extend(nodes.filter_map(|node| of_node(state, view, node)));
     waits.extend(authority::wait(state, view));
+    waits.extend(state.snapshots.open().filter_map(backups));
     waits.extend(other_records(state));
     waits.extend(revoked(state, view));
     waits.extend(disputed(state));
@@ -126,6 +128,16 @@ fn in_turn(state: &State, view: &ClusterView, mut waits: Vec<Wait>) -> Vec<Wait>
 
 /// What a plan waits for that nobody has executed.
 pub fn pending(state: &State, plan: &Plan) -> Wait {
+    if let Err(fenced) = preconditions::epoch_fence(state, plan) {
+        let cancel = format!("aegis-updates plan cancel {}", plan.id);
+        let wait = Wait::new(
+            WaitKind::Offer,
+            fenced.code(),
+            Some(plan.id.to_string()),
+            fenced.to_string(),
+        );
+        return wait.help("to end it, and then roll it anew", cancel);
+    }
     match approvals::check(state, plan) {
         Err(Refusal::NotApproved {
             needed,
@@ -257,6 +269,20 @@ fn is_by_scope(state: &State, runs: &BTreeMap<&NodeName, Digest>) -> bool {
     scopes().next().is_some()
         && is_one(&in_none)
         && scopes().all(|scope| is_one(&|name| scope.nodes.contains(name)))
+}
+
+/// Later snapshots wait behind it.
+fn backups(snapshot: &snapshots::Snapshot) -> Option<Wait> {
+    let missing: Vec<&str> = snapshot.without_backup().map(NodeName::as_str).collect();
+    let detail = format!(
+        "snapshot {} waits for the backup of {}",
+        snapshot.id,
+        few(&missing)
+    );
+    let abort = format!("aegis-updates snapshot abort {}", snapshot.id);
+    (!missing.is_empty()).then(|| {
+        Wait::new(WaitKind::Offer, "backing_up", None, detail).help("to give it up", abort)
+    })
 }
 
 /// By the newest snapshot that says anything of it.

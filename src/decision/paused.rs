@@ -7,6 +7,7 @@ use crate::decision::waiting::{self, Wait, purpose, to};
 use crate::fleet::node::Node;
 use crate::fleet::view::{ClusterView, Host};
 use crate::machine::state::State;
+use crate::plans::gates::Gate;
 use crate::plans::plan::{Direction, Plan, Status as PlanStatus};
 use crate::plans::progress::Status;
 
@@ -142,16 +143,32 @@ fn paused(plan: &Plan, obstacles: &Obstacles) -> Wait {
         let when = format!("to go back to {}", waiting::before(plan));
         wait = wait.help(when, format!("aegis-updates rollback {id}"));
     }
+    if can_turn && plan.strategy.snapshot && plan.snapshot.is_none() {
+        wait = without_backups(wait, plan, stands);
+    }
     let failed = |node: &&NodeName| {
         let progress = plan.nodes.get(*node);
         progress.is_some_and(|progress| progress.status.retry().is_ok())
     };
     match obstacles.failed.iter().find(failed).filter(|_| can_turn) {
         Some(node) => wait.help(
-            format!("to try {node} again, and then resume"),
+            format!("to try {node} again"),
             format!("aegis-updates node retry {node}"),
         ),
         None => wait,
+    }
+}
+
+/// A database that is down makes none. `stands`: resuming was not offered, because of it.
+fn without_backups(wait: Wait, plan: &Plan, stands: bool) -> Wait {
+    let id = plan.id;
+    let pass = format!("aegis-updates plan override {id} snapshot --reason WHY");
+    match plan.overridden.contains(&Gate::Snapshot) {
+        true if stands && plan.cost.began_run_ms.is_none() => {
+            wait.help("to go on without backups", resume(plan))
+        }
+        true => wait,
+        false => wait.help("to do without backups, and then resume", pass),
     }
 }
 

@@ -210,20 +210,19 @@ impl From<trust::Error> for Problem {
             Met::Superseded { by, .. } => Kind::ReleaseRefused
                 .problem(what)
                 .help(format!("`aegis-updates roll {by}`")),
+Met::Uncertified { version, .. } => Kind::ReleaseRefused.problem(what).help(format!("`aegis-updates release show {version}`; what a host asks for stands below [origins] in its config.toml")),
+Met::Unread(_) | Met::Builders(_) | Met::Verifiers(_) => Kind::UntrustedRepository.problem(what).help("correct what [origins] names in that host's config.toml"),
             Met::Unsigned { .. }
             | Met::OtherVersion { .. }
             | Met::Revoked { .. }
             | Met::TooFar { .. }
-            | Met::Uncertified { .. }
             | Met::OtherPlatform { .. } => Kind::ReleaseRefused.problem(what),
             Met::Kept(_)
-            | Met::Unread(_)
             | Met::NoRepository
             | Met::OtherRoot { .. }
             | Met::Untrusted { .. }
             | Met::Expired { .. }
-            | Met::Builders(_)
-            | Met::Verifiers(_) => Kind::UntrustedRepository.problem(what),
+ => Kind::UntrustedRepository.problem(what),
         };
         problem.body.code = error.code().to_owned();
         problem

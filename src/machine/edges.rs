@@ -137,7 +137,7 @@ pub fn turn_by_hand(
     context: &mut Context<'_>,
     id: PlanId,
 ) -> Result<(), Refusal> {
-    no_return::check(state.plan(id)?)?;
+    no_return::check(state, state.plan(id)?)?;
     let nodes = &state.plan(id)?.nodes;
     let failed = nodes.iter().find_map(|(name, node)| match &node.status {
         Status::Failed { class, detail } => Some((*class, format!("{name} failed: {detail}"))),

@@ -18,10 +18,16 @@ pub fn pass(plan: &mut Plan, context: &mut Context<'_>, node: &NodeName) {
     }
 }
 
-pub const fn check(plan: &Plan) -> Result<(), Refusal> {
-    match plan.past_no_return {
-        true => Err(Refusal::PastNoReturn { plan: plan.id }),
-        false => Ok(()),
+/// Also where another plan took its release past that point: p-10 failed while it staged 1.5.0, p-11 rolled it, and the
+/// way back of p-10 led the same nodes to the same old program.
+pub fn check(state: &State, plan: &Plan) -> Result<(), Refusal> {
+    let release = plan.release.as_ref().map(|release| release.sha256);
+    let same = state.plans.values().filter(|other| {
+        plan.status.is_final() && other.release.as_ref().map(|release| release.sha256) == release
+    });
+    match same.chain([plan]).find(|plan| plan.past_no_return) {
+        Some(passed) => Err(Refusal::PastNoReturn { plan: passed.id }),
+        None => Ok(()),
     }
 }
 

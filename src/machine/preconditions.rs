@@ -11,7 +11,6 @@ use super::refusal::Refusal;
 use super::state::State;
 use crate::base::digest::Digest;
 use crate::base::ids::NodeName;
-use crate::base::text::few;
 use crate::plans::gates::{BlockedGate, Gate};
 use crate::plans::plan::Plan;
 use crate::plans::progress;
@@ -51,11 +50,7 @@ pub fn snapshot_gate(state: &State, plan: &Plan) -> Result<(), BlockedGate> {
             "each database makes a backup before the first node is taken".to_owned()
         }
         Some(Some(known)) if !matches!(known.status, Status::Committed { .. }) => {
-            let missing: Vec<&str> = known.without_backup().map(NodeName::as_str).collect();
-            match missing.is_empty() {
-                true => format!("snapshot {} is not taken yet", known.id),
-                false => format!("no backup yet of {}", few(&missing)),
-            }
+            format!("snapshot {} is not taken yet", known.id)
         }
         // One that is forgotten was taken: the plan keeps none that was given up.
         _ => return Ok(()),

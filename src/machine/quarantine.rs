@@ -84,7 +84,7 @@ pub fn after(state: &mut State, context: &mut Context<'_>, id: PlanId) {
     put(state, context, quarantine);
 }
 
-/// How the release itself failed: not the host, the network or a person.
+/// How the release itself failed: not the host, the network, a person, or the release that a node went back to.
 fn failure(plan: &Plan) -> Option<String> {
     let is_its_own = |class: Class| {
         matches!(
@@ -100,9 +100,7 @@ fn failure(plan: &Plan) -> Option<String> {
         .nodes
         .iter()
         .find_map(|(name, node)| match &node.status {
-            Status::Failed { class, detail } | Status::NeedsOperator { class, detail }
-                if is_its_own(*class) =>
-            {
+            Status::Failed { class, detail } if is_its_own(*class) => {
                 Some(format!("{name}: {detail}"))
             }
             _ => None,

@@ -166,7 +166,7 @@ refusals! {
     #[error("this release is irreversible, and a hard fork that fails must go back: else nobody would serve")]
     WayBackNeeded = "way_back_needed", Unprocessable, Client,
         "roll it with --back-up-data, and without --irreversible";
-    #[error("members, administrators or the trusted root have changed since plan {plan} was made (epoch {made}, now {now})")]
+    #[error("plan {plan} cannot begin any more: it was made in epoch {made}, and a change of members, administrators or trust, or `epoch advance`, has begun epoch {now}")]
     EpochFenced { plan: PlanId, made: u64, now: u64 } = "epoch_fenced", Conflict, Client,
         "`aegis-updates plan cancel {plan}`, then roll it anew";
     #[error("the cluster's nodes, or what they run, have changed since the preview")]
@@ -265,7 +265,7 @@ refusals! {
         "`aegis-updates scope list` shows the scopes";
     #[error("`{id}` is no token with a key, by which somebody could approve")]
     NoApproverToken { id: String } = "no_approver_token", Unprocessable, Client,
-        "`aegis-updates token create {id} --role approver --key FILE.pub` makes one";
+        "`aegis-updates token create --id {id} --role approver --key FILE.pub` makes one";
     #[error("epoch {epoch} is not after {newest}, which has a snapshot")]
     OldEpoch { epoch: u64, newest: u64 } = "old_epoch", Unprocessable, Client,
         "leave it out to mean the next";

@@ -64,6 +64,10 @@ async fn a_leader_that_freezes_during_a_snapshot_leaves_no_fence() {
         signal(leader.daemon_pid().unwrap(), Signal::CONT);
         assert_eq!(ended, "Committed");
     }
+    wait_until(PATIENCE, "who was frozen has caught up", async || {
+        judged(&cluster).await.0 == 3
+    })
+    .await;
     let (taken, longest) = judged(&cluster).await;
     println!("{taken} were taken; the longest fence was up for {longest} ms");
     assert!(taken == 3 && longest <= FENCE_MAX.0, "{taken}, {longest}");

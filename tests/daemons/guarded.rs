@@ -139,6 +139,9 @@ async fn backups_come_first_and_past_the_point_of_no_return_only_a_newer_release
 
     // The mended release is cancelled after two nodes, and continued.
     let good = published(&cluster, "1.1.1", "none").await;
+    let mistyped = good.replace("/1.1.1", "/nope");
+    let said = ends(&cluster, 3, &format!("roll {mistyped} --instead")).await;
+    assert!(said.contains("p-1 goes on"), "{said}");
     ends(
         &cluster,
         13,

@@ -4,7 +4,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use aws_lc_rs::rand::SystemRandom;
-use rcgen::{KeyPair, PKCS_ED25519};
+use aws_lc_rs::signature::Ed25519KeyPair;
+use rcgen::KeyPair;
 use rustls::pki_types::PrivatePkcs8KeyDer;
 use rustls::pki_types::pem::PemObject as _;
 use tough::async_trait;
@@ -54,7 +55,10 @@ pub fn keygen(path: &Path) -> Made<PathBuf> {
             path.display()
         ));
     }
-    let key = KeyPair::generate_for(&PKCS_ED25519).map_err(|error| error.to_string())?;
+    // PKCS #8 in its first version: OpenSSL 3.0 does not read the second.
+    let key = Ed25519KeyPair::generate_pkcs8v1(&SystemRandom::new())
+        .map_err(|error| error.to_string())?;
+    let key = KeyPair::try_from(key.as_ref()).map_err(|error| error.to_string())?;
     let mut public = path.as_os_str().to_owned();
     public.push(".pub");
     let public = PathBuf::from(public);

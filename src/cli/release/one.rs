@@ -14,9 +14,6 @@ use crate::cli::{Done, Session};
 use crate::plans::version;
 use crate::releases::provenance::Provenance;
 
-/// What a terminal has left beside the headings.
-const WIDTH: usize = 78;
-
 const RELEASE: &[Column<Release>] = columns![Release:
     "version" version, "platform" platform, "size" size_bytes as bytes, "sha256" sha256, "notes" notes,
     "built from" provenance as source, "certified by" builders as names, "upgrades from" upgrades_from,
@@ -61,7 +58,9 @@ pub async fn verify(session: &Session, version: &str, rebuilt: Option<&Path>) ->
         ),
         None => note!("{version} is signed, and can be rolled"),
     }
-    data(&format!("{sha256}  {version}"));
+    if rebuilt.is_some() {
+        data(&format!("{sha256}  {version}"));
+    }
     Ok(Exit::Reached)
 }
 
@@ -101,7 +100,7 @@ fn source(provenance: &Option<Provenance>) -> String {
 
 fn can(not_for_us: &Option<String>) -> String {
     match not_for_us {
-        Some(why) => wrapped(&format!("no: {why}"), WIDTH, "").join("\n"),
+        Some(why) => format!("no: {why}"),
         None => "yes".to_owned(),
     }
 }
@@ -113,6 +112,7 @@ fn by_itself(activation: &Activation) -> String {
         ActivationDecision::Deny => "no",
     };
     let reasons = activation.reasons.iter();
-    let lines = reasons.flat_map(|reason| wrapped(&format!("- {}", reason.detail), WIDTH, "  "));
+    let lines = reasons
+        .flat_map(|reason| wrapped(&format!("- {}", reason.detail), output::FIELD_WIDTH, "  "));
     lines.fold(word.to_owned(), |text, line| text + "\n" + &line)
 }

@@ -87,7 +87,7 @@ fn ahead(text: &str) -> Result<String, String> {
 }
 
 /// Whatever lies in a repository is published: a key, or a page of text, never should be.
-fn is_program(file: &Path) -> Result<(), String> {
+pub fn is_program(file: &Path) -> Result<(), String> {
     let unread = |error| format!("{}: {error}", file.display());
     let opened = File::open(file).map_err(unread)?;
     let mut start = [0; MAGIC.len()];

@@ -20,6 +20,7 @@ use crate::machine::apply::apply;
 use crate::machine::approvals;
 use crate::machine::commands::{Command, ExecutePlan};
 use crate::machine::refusal::Refusal;
+use crate::machine::request::check_release;
 use crate::machine::starting::apart;
 use crate::machine::state::{Reply, State};
 use crate::machine::submission::{Position, Submission};
@@ -184,7 +185,12 @@ fn try_on(state: &mut State, view: &ClusterView, spec: &Spec) -> Tried {
     let all = || state.nodes.keys().cloned().collect();
     let names = spec.nodes.clone().unwrap_or_else(all);
     if let Err(refusal) = apart(state, spec.kind(), &spec.strategy, &names) {
-        tried.refused = Some(refusal);
+        // But not this: who is about to cancel that plan for this one should know.
+        let own = spec
+            .release
+            .as_ref()
+            .and_then(|release| check_release(state, release, &spec.strategy).err());
+        tried.refused = own.or(Some(refusal));
         return tried;
     }
     // Whom it waits for afterwards is among the cautions.

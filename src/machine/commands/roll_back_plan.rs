@@ -102,7 +102,7 @@ pub fn take_back(
         let plan = old.id;
         return Err(Refusal::TookBack { plan, update });
     }
-    no_return::check(old)?;
+    no_return::check(state, old)?;
     let mut targets = targets(state, old);
     targets.retain(|name, _| only.is_none_or(|only| only.contains(name)));
     let names: BTreeSet<NodeName> = targets.keys().cloned().collect();
@@ -154,8 +154,11 @@ pub fn newest_update(state: &State) -> Option<&Plan> {
 /// The nodes that are on what the old plan put there, with where each goes back to. What counts is what runs; with
 /// nothing running, what would be started; and where neither is known, what the plan says.
 pub fn targets(state: &State, old: &Plan) -> BTreeMap<NodeName, Binary> {
+    if no_return::check(state, old).is_err() {
+        return BTreeMap::new();
+    }
     let goes_back = |(name, progress): (&NodeName, &Progress)| {
-        let node = state.nodes.get(name).filter(|_| !old.past_no_return)?;
+        let node = state.nodes.get(name)?;
         let target = progress.rollback_target.clone()?;
         let put_there = old.target_of(name)?;
         let is_on_it = match node.database.digest.or(node.database.installed) {

@@ -1,9 +1,11 @@
 //! What a plan rests on before its first node, and its point of no return.
 
 use super::rig::{Log, PLAN, execute, healthy, name, new, spec};
+use crate::base::failure::Class;
 use crate::base::ids::{PlanId, SnapshotId};
 use crate::base::limits::{RECENT_PLANS_KEPT, SNAPSHOT_EVERY_PLANS};
 use crate::fleet::intent::PermitKind;
+use crate::machine::commands::roll_back_plan::targets;
 use crate::machine::commands::{
     AdvanceEpoch, ApproveSnapshot, CancelPlan, Command, ExecutePlan, LoseQuorum, NoteBackup,
     Purpose, ResumePlan, RollBackPlan,
@@ -13,6 +15,7 @@ use crate::machine::refusal::Refusal;
 use crate::machine::snapshots::fence;
 use crate::plans::gates::Gate;
 use crate::plans::plan::{Direction, Status};
+use crate::plans::progress;
 use crate::plans::strategy::Strategy;
 
 fn members_agree(log: &mut Log) {
@@ -181,4 +184,38 @@ fn old_plans_leave_memory_though_nobody_asks_for_a_snapshot() {
         log.order(CancelPlan { plan }.into()).unwrap();
     }
     assert_eq!(log.state.plans.len(), RECENT_PLANS_KEPT);
+}
+
+/// `status` advised it, and it took a healthy database down.
+#[test]
+fn no_other_plan_for_the_same_release_leads_back_either() {
+    let mut log = Log::rolling(3, Strategy::default());
+    let mut failed = log.plan().clone();
+    (failed.id, failed.status) = (PlanId(0), Status::Failed);
+    log.state.plans.insert(failed.clone());
+    log.plan().release.as_mut().unwrap().irreversible = true;
+    log.update(2);
+    log.order(CancelPlan { plan: PLAN }.into()).unwrap();
+    assert!(targets(&log.state, &failed).is_empty());
+    let back = RollBackPlan {
+        plan: failed.id,
+        nodes: None,
+    };
+    assert_eq!(
+        log.order(back.into()),
+        Err(Refusal::PastNoReturn { plan: PLAN })
+    );
+}
+
+/// Its download failed, on a node that was down on the release before and did not get well on the way back.
+#[test]
+fn a_release_is_not_blamed_for_the_one_that_a_node_goes_back_to() {
+    let mut log = Log::rolling(3, Strategy::default());
+    let (class, detail) = (Class::HealthGateFailed, "it crashes".to_owned());
+    log.progress(2).status = progress::Status::NeedsOperator { class, detail };
+    log.order(AdvanceEpoch { from: 0 }.into()).unwrap();
+    assert_eq!(
+        (log.status(), log.state.quarantine.len()),
+        (Status::Failed, 0)
+    );
 }

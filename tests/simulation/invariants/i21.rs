@@ -26,8 +26,8 @@ pub fn judge(step: &Step<'_>) -> Result<(), String> {
             plan.map_or(Ok(()), |plan| left(step.after, plan, nodes.as_ref()))
         }
         (Command::Grant(grant), Ok(_)) => granted(step.after, grant),
-        (Command::RollBackPlan(back), Err(Refusal::PastNoReturn { .. })) => {
-            let plan = &step.after.plans[&back.plan];
+        (Command::RollBackPlan(_), Err(Refusal::PastNoReturn { plan })) => {
+            let plan = &step.after.plans[plan];
             match plan.is_irreversible() && plan.nodes.values().any(|node| node.permitted) {
                 true => Ok(()),
                 false => Err(format!("{} could go back, and is refused", plan.id)),
