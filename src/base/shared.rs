@@ -2,6 +2,7 @@
 //! row it changes and the references around it: whoever reads the state may keep it while entries are applied.
 
 use std::borrow::Borrow;
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::iter;
@@ -81,6 +82,23 @@ impl<K: Ord, V> Map<K, V> {
         K: Borrow<Q>,
     {
         self.find(key).is_ok()
+    }
+
+    /// The rows that both have, in order: one walk through both, in place of a search for each key.
+    pub fn join<'a, W>(
+        &'a self,
+        other: &'a Map<K, W>,
+    ) -> impl Iterator<Item = (&'a K, &'a V, &'a W)> {
+        let mut others = other.iter().peekable();
+        self.iter().filter_map(move |(key, value)| {
+            loop {
+                match others.peek()?.0.cmp(key) {
+                    Ordering::Less => drop(others.next()),
+                    Ordering::Equal => return Some((key, value, others.next()?.1)),
+                    Ordering::Greater => return None,
+                }
+            }
+        })
     }
 
     /// Group and place of the row, or where it would have to be.
@@ -252,6 +270,21 @@ where
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_join_has_the_keys_of_both() {
+        let every = |step| {
+            (0..600)
+                .step_by(step)
+                .map(|key| (key, step))
+                .collect::<Map<u32, usize>>()
+        };
+        let (two, three) = (every(2), every(3));
+        assert!(
+            two.join(&three)
+                .eq(every(6).keys().map(|key| (key, &2, &3)))
+        );
+    }
 
     /// A thousand rows, put in by turns from both ends.
     fn thousand() -> Map<u64, String> {

@@ -15,7 +15,7 @@ use super::strategy::{DeadlineArgs, given};
 use super::{Done, Session, approval, confirm, roll, rollback, status, watch};
 use crate::api::Nothing;
 use crate::api::cluster::Cluster;
-use crate::api::plan::{Direction, Plan, PlanNode, PlanStatus};
+use crate::api::plan::{Direction, NodeStatus, Plan, PlanNode, PlanStatus};
 use crate::api::plans::{EditPlan, Execute, PlanWritten, Plans, Resume, ShownPlan, Written};
 use crate::base::digest::Digest;
 use crate::base::ids::PlanId;
@@ -141,6 +141,8 @@ pub struct ExecuteArgs {
     watch: bool,
 }
 
+/// Of more, only those of which there is something to say.
+const NODES_SHOWN: usize = 30;
 const PLANS: &[Column<Plan>] = columns![Plan:
     "PLAN" id, "KIND" kind, "VERSION" version, "STATUS" status, "CREATED" created_at, "BY" creator,
 ];
@@ -255,7 +257,25 @@ pub fn print(session: &Session, whole: &impl Serialize, plan: &Plan) {
     output::fields(format, whole, plan, PLAN);
     if format == Format::Table && !plan.nodes.is_empty() {
         output::line("");
-        output::rows(format, whole, &plan.nodes, PLAN_NODES);
+        let is_calm = |node: &PlanNode| {
+            let rests = matches!(
+                node.status,
+                NodeStatus::Pending | NodeStatus::Staged | NodeStatus::Updated
+            );
+            plan.nodes.len() > NODES_SHOWN && rests && node.healthy == Some(true)
+        };
+        let (calm, others): (Vec<_>, Vec<_>) = plan.nodes.iter().cloned().partition(is_calm);
+        output::rows(format, whole, &others, PLAN_NODES);
+        if !calm.is_empty() {
+            let done = calm
+                .iter()
+                .filter(|node| node.status == NodeStatus::Updated)
+                .count();
+            output::line(&format!(
+                " the others are healthy: {done} updated, {} not; `-o json` has each",
+                calm.len() - done
+            ));
+        }
     }
 }
 

@@ -215,7 +215,9 @@ function showActs(summary) {
     if (error.code !== "direction_needed") throw error;
     return ask("POST", `/plans/${live}/resume`, { body: { direction: "forward" }, reason });
   });
-  if (live && isPaused) acts.push(button("Go on", "Let this plan go on?", "It goes on where it stands.", goOn));
+  // What still holds it up would pause it again at once.
+  const helps = summary.waits.flatMap((wait) => wait.help).map((help) => `${help.command} `);
+  if (helps.some((help) => help.includes(`plan resume ${live} `))) acts.push(button("Go on", "Let this plan go on?", "It goes on where it stands.", goOn));
   const isBack = summary.verdict === "going_back";
   if (update && !isBack && !update.past_no_return && (live === update.plan || (!live && update.back.length > 0))) {
     const lost = update.gives_up_writes_on.length
@@ -246,8 +248,9 @@ function showLast({ newest_update: update, verdict }) {
   const parts = [];
   if (update?.ended_ms_ago != null && ["ok", "attention"].includes(verdict)) {
     const what = update.taken_back_by ? `${update.to} was taken back` : `${update.from} → ${update.to}`;
+    const by = update.taken_back_by ? "" : `, by ${update.by}`;
     const why = update.detail ? `: ${update.detail}` : "";
-    parts.push(element("p", { textContent: `Last update: ${what}, ${told(update.ended_ms_ago)} ago, by ${update.by}${why}` }));
+    parts.push(element("p", { textContent: `Last update: ${what}, ${told(update.ended_ms_ago)} ago${by}${why}` }));
   }
   $("last").replaceChildren(...parts);
 }

@@ -64,20 +64,21 @@ pub fn due(state: &State, view: &ClusterView, plan: &Plan) -> Option<Command> {
     {
         return Some(lost);
     }
-    plan.nodes.iter().find_map(|(name, progress)| {
-        let node = state.nodes.get(name)?;
-        let host = view.hosts.get(name)?;
-        if progress.is_drained() {
-            // Its host may be off, and its database down: that is what it is for, until its time is over.
-            let is_over = plan
-                .until
-                .is_some_and(|until| until.run_ms <= state.run_ms());
-            return is_gone(plan, node, host, progress).filter(|_| is_over);
-        }
-        fell_ill(state, view, plan, node, host, progress)
-            .or_else(|| is_late(state, plan, node, host, progress))
-            .or_else(|| is_gone(plan, node, host, progress))
-    })
+    plan.nodes
+        .join(&state.nodes)
+        .find_map(|(name, progress, node)| {
+            let host = view.hosts.get(name)?;
+            if progress.is_drained() {
+                // Its host may be off, and its database down: that is what it is for, until its time is over.
+                let is_over = plan
+                    .until
+                    .is_some_and(|until| until.run_ms <= state.run_ms());
+                return is_gone(plan, node, host, progress).filter(|_| is_over);
+            }
+            fell_ill(state, view, plan, node, host, progress)
+                .or_else(|| is_late(state, plan, node, host, progress))
+                .or_else(|| is_gone(plan, node, host, progress))
+        })
 }
 
 /// Updated, and unhealthy for longer than the grace while the plan is live.

@@ -21,10 +21,7 @@ use crate::plans::strategy::{OnNodeFailure, OnUnreachable};
 
 pub fn next(state: &State, view: &ClusterView, plan: &Plan) -> Decision {
     let mut waits = Vec::new();
-    for (name, progress) in &plan.nodes {
-        let Some(node) = state.nodes.get(name) else {
-            continue;
-        };
+    for (name, progress, node) in plan.nodes.join(&state.nodes) {
         match &progress.status {
             Status::Pending | Status::Staging => {
                 let for_ms = state.run_ms().saturating_sub(progress.since_run_ms);

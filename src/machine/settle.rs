@@ -12,6 +12,7 @@ use crate::base::digest::Digest;
 use crate::base::failure::Class;
 use crate::base::ids::{NodeName, PlanId};
 use crate::base::text::few;
+use crate::fleet::node::Node;
 use crate::plans::plan::{Canary, Plan, Scope, Status, Turn};
 use crate::plans::progress::{self, Progress};
 use crate::plans::spec::Kind;
@@ -106,11 +107,11 @@ fn is_untouched(state: &State, plan: &Plan) -> bool {
 /// An updated node that runs something else by its newest report, or would when it is started: its host went back by
 /// itself while it was alone, or somebody else changed it. The plan is not done there.
 fn strayed(state: &mut State, context: &mut Context<'_>, plan: &Plan) -> Result<(), Refusal> {
-    let left = |(name, node): (&NodeName, &Progress)| {
+    let left = |(name, node, host): (&NodeName, &Progress, &Node)| {
         if node.status != progress::Status::Updated {
             return None;
         }
-        let runs = runs(state, name)?;
+        let runs = host.database.digest.or(host.database.installed)?;
         let own = node.target.as_ref().map(|target| target.digest);
         let strayed = runs != own.or(plan.release.as_ref().map(|release| release.sha256))?;
         let back = node.rollback_target.as_ref().map(|back| back.digest);
@@ -120,7 +121,7 @@ fn strayed(state: &mut State, context: &mut Context<'_>, plan: &Plan) -> Result<
         };
         strayed.then(|| (name.clone(), class, runs))
     };
-    let left: Vec<_> = plan.nodes.iter().filter_map(left).collect();
+    let left: Vec<_> = plan.nodes.join(&state.nodes).filter_map(left).collect();
     for (name, class, runs) in left {
         let detail = format!("it was updated, and is on {} again", runs.short());
         fail(state, context, plan.id, &name, class, &detail)?;
@@ -424,19 +425,20 @@ fn in_hand<'a>(state: &'a State, plan: &'a Plan) -> Option<&'a NodeName> {
     let needs_operator =
         |node: &Progress| matches!(node.status, progress::Status::NeedsOperator { .. });
     let broken = plan.nodes.values().any(needs_operator);
-    plan.nodes.iter().find_map(|(name, progress)| {
-        let node = state.nodes.get(name)?;
-        let given_up = match progress.status {
-            progress::Status::Skipped { .. } | progress::Status::NeedsOperator { .. } => true,
-            // Whoever cancels takes it as it is: no host does anything more for it.
-            progress::Status::Failed { .. } => broken || plan.cancelling,
-            _ => broken && node.answered.is_some(),
-        };
-        let works = node.slot.as_ref().is_some_and(|slot| slot.plan == plan.id) && !given_up;
-        // Released by an operator, it has no intent any more.
-        let moves = matches!(progress.status, progress::Status::Updating { .. });
-        (works || (moves && node.intent.is_some())).then_some(name)
-    })
+    plan.nodes
+        .join(&state.nodes)
+        .find_map(|(name, progress, node)| {
+            let given_up = match progress.status {
+                progress::Status::Skipped { .. } | progress::Status::NeedsOperator { .. } => true,
+                // Whoever cancels takes it as it is: no host does anything more for it.
+                progress::Status::Failed { .. } => broken || plan.cancelling,
+                _ => broken && node.answered.is_some(),
+            };
+            let works = node.slot.as_ref().is_some_and(|slot| slot.plan == plan.id) && !given_up;
+            // Released by an operator, it has no intent any more.
+            let moves = matches!(progress.status, progress::Status::Updating { .. });
+            (works || (moves && node.intent.is_some())).then_some(name)
+        })
 }
 
 fn names(plan: &Plan, which: impl Fn(&progress::Status) -> bool) -> Vec<String> {
@@ -453,7 +455,7 @@ fn forget_stages(state: &mut State, id: PlanId) {
         return;
     };
     for name in plan.nodes.keys() {
-        let waits = |node: &crate::fleet::node::Node| {
+        let waits = |node: &Node| {
             node.is_unanswered()
                 && node.slot.is_none()
                 && node
