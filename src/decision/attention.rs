@@ -9,10 +9,12 @@ use super::decide::decide;
 use super::one_version;
 use super::rollout::{is_heard, silent};
 use super::unattended;
+use super::wait::FORWARD;
 use super::waiting::{self, Help, Wait, WaitKind};
 use crate::base::digest::Digest;
 use crate::base::ids::{NodeName, PlanId};
 use crate::base::limits::HEALTH_AGE_MAX;
+use crate::base::numbers::majority;
 use crate::base::text::few;
 use crate::fleet::node::Node;
 use crate::fleet::view::{ClusterView, Host, Sample};
@@ -60,6 +62,7 @@ pub fn explain(state: &State, view: &ClusterView) -> Vec<Wait> {
     );
     waits.extend(two_nodes(state));
     no_way_back(state, &mut waits);
+    with_those_that_are_left(state, view, &mut waits);
     waits.sort_by_key(|wait| wait.kind);
     waits
 }
@@ -77,6 +80,30 @@ fn no_way_back(state: &State, waits: &mut Vec<Wait>) {
             }
         }
         waits.push(waiting::no_return(plan));
+    }
+}
+
+/// A mended release is an update, whose usual gates stay shut while several nodes are down.
+fn with_those_that_are_left(state: &State, view: &ClusterView, waits: &mut [Wait]) {
+    let helps = waits.iter_mut().flat_map(|wait| &mut wait.help);
+    for help in helps.filter(|help| help.command == FORWARD) {
+        let down = view
+            .hosts
+            .values()
+            .filter(|host| host.fresh_health() == Some(false))
+            .count();
+        let left = state.nodes.len().saturating_sub(down);
+        if left < majority(state.nodes.len()) {
+            help.command += &format!(" --min-available {left} --allow-downtime");
+        }
+        let out = state
+            .nodes
+            .values()
+            .filter(|node| node.slot.is_some())
+            .count();
+        if out > 1 {
+            help.command += &format!(" --max-unavailable {out}");
+        }
     }
 }
 

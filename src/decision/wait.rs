@@ -5,6 +5,9 @@ use utoipa::ToSchema;
 
 use crate::base::ids::{NodeName, PlanId};
 
+/// The way on where there is none back.
+pub const FORWARD: &str = "aegis-updates roll VERSION --irreversible --instead";
+
 /// One thing that a plan waits for, or that needs a person.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Wait {
@@ -106,10 +109,7 @@ impl Wait {
 
     /// Past the point of no return.
     pub fn help_forward(self) -> Self {
-        self.help(
-            "to go on with a newer release",
-            "aegis-updates roll VERSION --irreversible --instead",
-        )
+        self.help("to go on with a newer release", FORWARD)
     }
 
     /// The daemon of a silent host, or the host itself.

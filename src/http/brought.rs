@@ -13,7 +13,6 @@ use crate::base::address::without_secrets;
 use crate::base::digest::Digest;
 use crate::base::limits::URL_LENGTH_MAX;
 use crate::machine::approvals;
-use crate::machine::no_return;
 use crate::machine::request::check_url;
 use crate::machine::state::State;
 use crate::plans::origins::{archive_at, in_archive};
@@ -49,9 +48,7 @@ pub async fn release(
         }
     };
     release.back_up_data |= body.back_up_data;
-    // What it did to the first nodes it does to the others, though nobody says so again.
-    release.irreversible |=
-        body.irreversible || no_return::passed(state).any(|known| known.sha256 == release.sha256);
+    release.irreversible |= body.irreversible;
     Ok((release, metadata))
 }
 

@@ -10,6 +10,7 @@ use super::strategy::strategy;
 use crate::api::plans::CreatePlan;
 use crate::base::duration::Millis;
 use crate::base::ids::NodeName;
+use crate::machine::no_return;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::State;
 use crate::plans::spec::{self as plans, Spec};
@@ -51,7 +52,7 @@ pub async fn asked(call: &Call, body: CreatePlan) -> Result<Asked, Problem> {
         return Err(Kind::MalformedBody.problem(what));
     }
     strategy.hard_fork |= release.as_ref().is_some_and(|release| release.hard_fork);
-    let spec = Spec {
+    let mut spec = Spec {
         drain_ms: drain.map(|drain| drain.0),
         release,
         nodes: match &body.scope {
@@ -60,6 +61,10 @@ pub async fn asked(call: &Call, body: CreatePlan) -> Result<Asked, Problem> {
         },
         strategy,
     };
+    if let Some(release) = &mut spec.release {
+        let state = call.read().await?.state;
+        release.irreversible |= no_return::is_inherited(&state, release, spec.nodes.as_ref());
+    }
     Ok(Asked { spec, metadata })
 }
 

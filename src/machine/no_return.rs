@@ -1,8 +1,12 @@
 //! The point of no return of an irreversible release: its plan's first restart permit. From that entry on a database may
 //! have changed its data, and an older program must not be started on them.
 
+use crate::plans::version::is_newer;
+use std::collections::BTreeSet;
+
 use super::apply::Context;
 use super::refusal::Refusal;
+use super::restart::version_of;
 use super::state::State;
 use crate::base::ids::NodeName;
 use crate::journal::fact::Fact;
@@ -44,4 +48,26 @@ pub fn after<'a>(state: &'a State, older: &Release) -> Option<&'a Release> {
         nodes.any(|node| node.database.installed == Some(release.sha256))
     };
     passed(state).find(|release| release.version > older.version && is_installed(release))
+}
+
+/// What 1.5.0 did to the data of the first nodes, it or 1.5.1 does to those of the others, though nobody says so again.
+/// `nodes`: `None` for all.
+pub fn is_inherited(state: &State, release: &Release, nodes: Option<&BTreeSet<NodeName>>) -> bool {
+    passed(state)
+        .filter(|known| known.version <= release.version)
+        .any(|known| {
+            let meant = state
+                .nodes
+                .values()
+                .filter(|node| nodes.is_none_or(|nodes| nodes.contains(&node.name)));
+            let mut others = meant.filter(|node| node.database.installed != Some(known.sha256));
+            others.any(|node| {
+                let runs = node
+                    .database
+                    .version
+                    .clone()
+                    .or_else(|| version_of(state, node.database.installed?));
+                runs.is_none_or(|runs| is_newer(&known.version, &runs))
+            })
+        })
 }

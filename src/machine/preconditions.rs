@@ -67,24 +67,32 @@ pub fn take_snapshot(
     if !plan.strategy.snapshot || plan.overridden.contains(&Gate::Snapshot) {
         return Ok(());
     }
-    if let Some(id) = plan.snapshot {
-        let Some(Status::Aborted { why }) =
-            state.snapshots.get(&id).map(|known| known.status.clone())
-        else {
-            return Ok(());
-        };
-        state.plan_mut(plan.id)?.snapshot = None;
-        return move_plan(state, context, plan.id, |plan| {
-            plan.pause(false)?;
-            plan.detail = Some(format!("its snapshot was not taken: {why}"));
-            Ok(())
-        });
-    }
     let staged = plan
         .nodes
         .iter()
-        .filter(|(_, node)| node.status == progress::Status::Staged);
+        .filter(|(_, node)| node.status == progress::Status::Staged && !node.permitted);
     let databases: BTreeSet<NodeName> = staged.map(|(name, _)| name.clone()).collect();
+    if let Some(id) = plan.snapshot {
+        let Some(known) = state.snapshots.get(&id).cloned() else {
+            return Ok(());
+        };
+        if let Status::Aborted { why } = known.status {
+            state.plan_mut(plan.id)?.snapshot = None;
+            return move_plan(state, context, plan.id, |plan| {
+                plan.pause(false)?;
+                plan.detail = Some(format!("its snapshot was not taken: {why}"));
+                Ok(())
+            });
+        }
+        if databases
+            .iter()
+            .all(|node| known.backups.contains_key(node))
+        {
+            return Ok(());
+        }
+        // A node that was skipped then is tried again now.
+        state.plan_mut(plan.id)?.snapshot = None;
+    }
     let is_due =
         plan.goes_forward() && plan.all_staged() && held::told_to_wait(state, plan).is_ok();
     if is_due && !databases.is_empty() {

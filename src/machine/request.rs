@@ -23,7 +23,11 @@ pub fn check_request(
     strategy: &Strategy,
 ) -> Result<(), Refusal> {
     if let Some(release) = release {
-        check_release(state, release, strategy)?;
+        check_url(state, &release.url)?;
+        quarantine::check(state, release)?;
+        if strategy.hard_fork && release.has_no_way_back() {
+            return Err(Refusal::WayBackNeeded);
+        }
     }
     if nodes.is_some_and(BTreeSet::is_empty) {
         return Err(Refusal::EmptyNodes);
@@ -64,16 +68,6 @@ pub fn check_request(
     }
     check_window(strategy)?;
     check_budget(state, strategy)
-}
-
-/// Whatever the nodes run.
-pub fn check_release(state: &State, release: &Release, strategy: &Strategy) -> Result<(), Refusal> {
-    check_url(state, &release.url)?;
-    quarantine::check(state, release)?;
-    if strategy.hard_fork && release.has_no_way_back() {
-        return Err(Refusal::WayBackNeeded);
-    }
-    Ok(())
 }
 
 /// Hours in which not even one node could be updated would have the cluster wait for ever.

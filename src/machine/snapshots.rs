@@ -14,6 +14,7 @@ use crate::base::limits::{
 };
 use crate::base::numbers::majority;
 use crate::journal::fact::Fact;
+use crate::plans::plan::Plan;
 use crate::snapshots::{Snapshot, Status};
 
 /// The snapshot for which records stay as they are.
@@ -166,7 +167,29 @@ fn forget(state: &mut State) {
         let ids = state.plans.keys().rev();
         ids.take(count).copied().collect()
     };
-    let (newest, recent) = (newest(PLANS_KEPT), newest(RECENT_PLANS_KEPT));
+    let (mut newest, recent) = (newest(PLANS_KEPT), newest(RECENT_PLANS_KEPT));
+    // Only its plan says that a release changed the data for good, or that one was tried that is still on offer.
+    let offers = state
+        .repositories
+        .values()
+        .flat_map(|known| &known.metadata.offers);
+    let mut offered: BTreeSet<Digest> = offers.map(|release| release.sha256).collect();
+    let still_counts = |plan: &&Plan| {
+        plan.past_no_return
+            || plan
+                .release
+                .as_ref()
+                .is_some_and(|release| offered.remove(&release.sha256))
+    };
+    newest.extend(
+        state
+            .plans
+            .values()
+            .rev()
+            .filter(still_counts)
+            .take(PLANS_KEPT)
+            .map(|plan| plan.id),
+    );
     state.plans.retain(|plan| {
         let is_recent = |ended| ended >= since && recent.contains(&plan.id);
         newest.contains(&plan.id) || plan.ended_wall_ms.is_none_or(is_recent)

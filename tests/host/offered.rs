@@ -175,3 +175,24 @@ async fn one_program_is_one_version_however_it_is_packed() {
     };
     world.sign("repository", &packed).await;
 }
+
+#[tokio::test]
+async fn an_irreversible_release_is_skipped_only_for_one_that_says_the_same() {
+    let world = World::new().await;
+    for (version, irreversible, from) in [
+        ("1.1.0", true, None),
+        ("1.2.0", false, Some(Version::new(1, 1, 0))),
+        ("1.3.0", true, None),
+    ] {
+        world
+            .sign(
+                "repository",
+                &Manifest {
+                    irreversible,
+                    ..manifest(version)
+                },
+            )
+            .await;
+        assert_eq!(world.kept().await.metadata.offers[0].upgrades_from, from);
+    }
+}

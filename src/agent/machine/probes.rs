@@ -113,7 +113,13 @@ impl Turn<'_> {
     fn remember_good(&mut self, probe: &HealthProbe) {
         let on_trial = self.work().is_some_and(|work| match &work.phase {
             Phase::At(step) => *step != Step::Staging,
-            Phase::Answered { answer, .. } => matches!(answer, Answer::Failed { .. }) && work.acted,
+            Phase::Answered { answer, .. } => {
+                // What a person put in the place of the one that failed is not.
+                let wanted = work.intent.goal.wants().map(|binary| binary.digest);
+                matches!(answer, Answer::Failed { .. })
+                    && work.acted
+                    && wanted == probe.database.digest
+            }
             Phase::Accepted | Phase::PuttingBack(_) => false,
         });
         let known = self.ledger.good.as_ref();
@@ -127,7 +133,7 @@ impl Turn<'_> {
 
     /// Whatever goes back on this host, now or in a later plan, goes to the last good binary. An irreversible release is
     /// that from its installation on, well or not: the one before could spoil its data.
-    fn remember_irreversible(&mut self, installed: Digest) {
+    pub fn remember_irreversible(&mut self, installed: Digest) {
         if let Some(Goal::Update {
             target,
             rollback_target,

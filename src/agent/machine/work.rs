@@ -77,6 +77,12 @@ impl Turn<'_> {
     }
 
     pub fn enter(&mut self, step: Step) -> Flow {
+        // Also where the swap's end was lost in a crash, or the file was there already.
+        if step == Step::Restarting
+            && let Some(wanted) = self.work().and_then(|work| work.intent.goal.wants())
+        {
+            self.remember_irreversible(wanted.digest);
+        }
         let now_ms = self.now.ms;
         self.change(|work| {
             work.phase = Phase::At(step);

@@ -145,6 +145,15 @@ fn releases(
     });
     let mut releases: Vec<Listed> = judged.collect();
     releases.sort_by(|one, other| other.manifest.version.cmp(&one.manifest.version));
+    // Who skipped an irreversible release would have the data changed by a later one, and believe in a way back.
+    let mut floor = None;
+    for Listed { manifest, .. } in releases.iter_mut().rev() {
+        if manifest.irreversible && manifest.revoked.is_none() && manifest.version.pre.is_empty() {
+            floor = Some(manifest.version.clone());
+        } else if !manifest.irreversible && !manifest.back_up_data {
+            manifest.upgrades_from = manifest.upgrades_from.take().max(floor.clone());
+        }
+    }
     releases
 }
 

@@ -20,7 +20,7 @@ use crate::machine::apply::apply;
 use crate::machine::approvals;
 use crate::machine::commands::{Command, ExecutePlan};
 use crate::machine::refusal::Refusal;
-use crate::machine::request::check_release;
+use crate::machine::request::check_request;
 use crate::machine::starting::apart;
 use crate::machine::state::{Reply, State};
 use crate::machine::submission::{Position, Submission};
@@ -186,10 +186,11 @@ fn try_on(state: &mut State, view: &ClusterView, spec: &Spec) -> Tried {
     let names = spec.nodes.clone().unwrap_or_else(all);
     if let Err(refusal) = apart(state, spec.kind(), &spec.strategy, &names) {
         // But not this: who is about to cancel that plan for this one should know.
-        let own = spec
-            .release
-            .as_ref()
-            .and_then(|release| check_release(state, release, &spec.strategy).err());
+        let strategy = Strategy {
+            allow_drift: true,
+            ..spec.strategy.clone().completed()
+        };
+        let own = check_request(state, spec.release.as_ref(), spec.nodes.as_ref(), &strategy).err();
         tried.refused = own.or(Some(refusal));
         return tried;
     }

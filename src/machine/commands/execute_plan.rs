@@ -9,6 +9,7 @@ use crate::base::ids::PlanId;
 use crate::machine::apply::Context;
 use crate::machine::approvals;
 use crate::machine::commands::{Apply, Class, Who};
+use crate::machine::no_return;
 use crate::machine::pending::{expire_pending, has_expired};
 use crate::machine::preconditions;
 use crate::machine::refusal::Refusal;
@@ -45,7 +46,11 @@ impl Apply for ExecutePlan {
             revision,
             basis,
         } = *self;
-        let plan = state.plan(id)?.clone();
+        let mut plan = state.plan(id)?.clone();
+        if let Some(release) = &mut plan.release {
+            release.irreversible |=
+                no_return::is_inherited(state, release, plan.asked_nodes.as_ref());
+        }
         if plan.executed_wall_ms.is_some() && plan.status.is_live() {
             return Ok(Reply::Unchanged);
         }
@@ -89,7 +94,8 @@ impl Apply for ExecutePlan {
         // Last: who waits for somebody else's yes should not be told no afterwards.
         approvals::check(state, &plan)?;
         let given: Vec<Approval> = approvals::given(state, &plan).cloned().collect();
-        state.plan_mut(id)?.approvals = given;
+        let kept = state.plan_mut(id)?;
+        (kept.approvals, kept.release) = (given, plan.release);
         expire_pending(state, context);
         lead_to(state, id, targets)?;
         start(state, context, id, &names)?;

@@ -9,6 +9,7 @@ use crate::machine::approvals;
 use crate::machine::commands::{Apply, Who};
 use crate::machine::edges::stale;
 use crate::machine::held;
+use crate::machine::no_return;
 use crate::machine::refusal::Refusal;
 use crate::machine::request::{check_order, check_request};
 use crate::machine::starting::{add, ready_to_start, start};
@@ -89,7 +90,8 @@ pub fn reasons(state: &State, repository: &Repository, release: &Release) -> Vec
         cohort: advice.and_then(|advice| advice.cohort.as_deref()),
         not_before_unix_ms: advice.and_then(|advice| advice.not_before_wall_ms),
         hard_fork: release.hard_fork,
-        irreversible: release.has_no_way_back(),
+        irreversible: !release.back_up_data
+            && (release.irreversible || no_return::is_inherited(state, release, None)),
         approvals: 0,
         takes_ms: takes.map_or(0, |takes| takes.0),
         now_unix_ms: state.head.clock.wall_ms,

@@ -80,6 +80,18 @@ fn no_node_is_taken_before_every_backup_and_a_failed_one_pauses() {
     }
     assert_eq!(says(&mut log, 2, 3, Ok("b".to_owned())), None);
     log.update(2);
+    // As where it was skipped then.
+    log.state
+        .snapshots
+        .get_mut(&SnapshotId(2))
+        .unwrap()
+        .backups
+        .remove(&name(3));
+    log.order(AdvanceEpoch { from: 0 }.into()).unwrap();
+    assert_eq!(
+        log.shut(log.grant(3, Purpose::Update, &[])),
+        Some(Gate::Snapshot)
+    );
 }
 
 #[test]
@@ -182,8 +194,9 @@ fn old_plans_leave_memory_though_nobody_asks_for_a_snapshot() {
         .unwrap();
         members_agree(&mut log);
         log.order(CancelPlan { plan }.into()).unwrap();
+        log.plan().past_no_return = true;
     }
-    assert_eq!(log.state.plans.len(), RECENT_PLANS_KEPT);
+    assert_eq!(log.state.plans.len(), RECENT_PLANS_KEPT + 1);
 }
 
 /// `status` advised it, and it took a healthy database down.
@@ -218,4 +231,29 @@ fn a_release_is_not_blamed_for_the_one_that_a_node_goes_back_to() {
         (log.status(), log.state.quarantine.len()),
         (Status::Failed, 0)
     );
+}
+
+#[test]
+fn a_later_release_is_irreversible_for_the_nodes_that_have_not_changed_their_data_yet() {
+    for (number, inherits) in [(2, false), (3, true)] {
+        let mut log = Log::rolling(3, Strategy::default());
+        log.plan().release.as_mut().unwrap().irreversible = true;
+        log.update(2);
+        log.order(CancelPlan { plan: PLAN }.into()).unwrap();
+        let mut later = spec(Strategy::default());
+        later.release.as_mut().unwrap().version.patch += 1;
+        later.nodes = Some([name(number)].into());
+        log.order(later.into()).unwrap();
+        let (plan, revision, basis) = (PlanId(2), None, None);
+        log.order(
+            ExecutePlan {
+                plan,
+                revision,
+                basis,
+            }
+            .into(),
+        )
+        .unwrap();
+        assert_eq!(log.state.plans[&plan].is_irreversible(), inherits);
+    }
 }

@@ -73,8 +73,9 @@ fn alone_a_host_goes_back_only_where_no_client_wrote() {
 
 #[test]
 fn alone_a_host_never_goes_back_from_what_is_irreversible() {
-    for irreversible in [false, true] {
+    for (irreversible, installed) in [(false, old()), (true, old()), (true, new())] {
         let mut rig = Rig::new();
+        rig.installed = installed.digest;
         rig.sick.insert(new().digest);
         rig.intend(Goal::Update {
             target: new(),
@@ -91,5 +92,9 @@ fn alone_a_host_never_goes_back_from_what_is_irreversible() {
             rig.host.ledger.startable().contains(&old().digest),
             !irreversible
         );
+        // The last resort, by hand.
+        (rig.installed, rig.running) = (old().digest, Some(old().digest));
+        rig.pass(300_000);
+        assert_eq!(rig.host.ledger.good, Some(old()));
     }
 }
