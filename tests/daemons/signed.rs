@@ -1,8 +1,6 @@
 //! Signed releases on real daemons, by what is typed: rolled by their version alone, revoked, and forged by somebody
 //! who has the web server or one of the cluster's own hosts.
 
-use std::path::Path;
-
 use aegis_updates::base::digest::Digest;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::releases::Recipe;
@@ -226,13 +224,16 @@ async fn a_hostile_host_gives_no_other_a_binary() {
     assert!(!replaced.status.success());
     let root = std::fs::read_to_string(own.root()).unwrap();
     let url = cluster.origin.as_ref().unwrap().url("own");
-    forget_root(&cluster.host("n3").unwrap().directory);
+    // Replaced, not removed: a daemon that has none writes the cluster's down again at once.
+    let broken_into = &cluster.host("n3").unwrap().directory;
+    std::fs::write(broken_into.join("updater/trust/root.json"), &root).unwrap();
     let api = cluster.host("n3").unwrap().ports.api.address();
     let body = json!({ "url": url, "root": root });
     let put = cluster
         .api
         .at(&api, "POST", "/roots", Some(&body), Some("own"));
-    assert!(put.await.unwrap().status.is_success());
+    let put = put.await.unwrap();
+    assert!(put.status.is_success(), "{put:?}");
     let (rolled, said) = roll(&cluster, "n3", &["6.6.6"]).await;
     assert!(!rolled && said.contains("can be trusted now"), "{said}");
 
@@ -249,8 +250,4 @@ async fn a_hostile_host_gives_no_other_a_binary() {
     }
     assert_eq!(versions(&summary(&cluster).await), ["1.0.0"; 3]);
     assert!(signed.exists());
-}
-
-fn forget_root(host: &Path) {
-    std::fs::remove_file(host.join("updater/trust/root.json")).unwrap();
 }
