@@ -15,6 +15,7 @@ use crate::agent::process::keeper::{Keeper, keeper_of};
 use crate::agent::process::{Command, Outside, Own, Pm2, ProcessManager, Systemd, proc};
 use crate::agent::session::{Owner, ResourceLimits};
 use crate::agent::supervisor;
+use crate::agent::trust::Keyring;
 use crate::config::database::{Database, Manager};
 use crate::config::{Config, database, environment};
 use crate::plans::origins::Origins;
@@ -269,7 +270,7 @@ fn said(program: &str, arguments: &[&str]) -> Option<String> {
     Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
-/// All that a daemon with this configuration would end with. Blocking.
+/// All that a daemon with this configuration would end with, or fail with in a roll. Blocking.
 pub fn problems(config: &Config) -> Vec<String> {
     let adapter = adapter(config).map(drop);
     let settings = supervisor_settings(config).map(drop);
@@ -278,6 +279,7 @@ pub fn problems(config: &Config) -> Vec<String> {
     let failed = failed.map(|error| error.to_string());
     failed
         .chain(origins.map(|error| error.to_string()))
+        .chain(Keyring::problem(&config.origins))
         .collect()
 }
 

@@ -44,7 +44,12 @@ async fn a_failed_rollout_goes_back_by_itself_or_when_a_person_agrees() {
     let mut cluster = stage::cluster().await;
     stage::observe(&cluster).await;
     let sick = Recipe::faulty("1.1.0", "never-healthy");
-    let all = ["--on-node-failure", "rollback-all"];
+    let all = [
+        "--on-node-failure",
+        "rollback-all",
+        "--verify-deadline",
+        "15s",
+    ];
     let (code, classes) = failed(&cluster, &sick, &all).await;
     assert_eq!(
         (code, &*classes),
@@ -69,6 +74,9 @@ async fn a_failed_rollout_goes_back_by_itself_or_when_a_person_agrees() {
         (code, &*classes),
         (Some(13), &["launcher_activation_failed".to_owned()][..])
     );
+    let shown = typed(&cluster, "n3", &["plan", "show", "p-2", "-o", "json"]).await;
+    let shown = String::from_utf8_lossy(&shown.stdout);
+    assert!(shown.contains("enter the working directory"), "{shown}");
     told(&cluster, "n3", &["--yes", "rollback"]).await;
     assert_eq!(versions(&summary(&cluster).await), ["1.0.0"; 3]);
 }

@@ -39,6 +39,9 @@ impl Database {
         let failed = |doing| at(doing, program);
         let path = log.to_owned();
         let log = files::off_runtime(move || log::open(&path)).await?;
+        // The system has one answer for a missing program and for a missing directory.
+        let there = tokio::fs::metadata(&launch.working_dir).await;
+        there.map_err(at("enter the working directory", &launch.working_dir))?;
         let mut command = Command::new(program);
         command
             .args(&launch.arguments)

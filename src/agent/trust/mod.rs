@@ -165,6 +165,12 @@ impl Keyring {
         Ok(read)
     }
 
+    /// Why a host that is configured so would admit no signed release. Blocking.
+    pub fn problem(configured: &Reach) -> Option<String> {
+        let demands = Self::new(PathBuf::new(), configured).demands();
+        demands.err().map(|error| error.to_string())
+    }
+
     /// Read anew each time.
     fn demands(&self) -> Result<Demands, Error> {
         Ok(Demands {
@@ -267,6 +273,20 @@ fn first_root<'a>(offered: &'a Repository, expected: Option<&[u8]>) -> Result<&'
 mod tests {
     use super::*;
     use crate::releases::repository::Metadata;
+
+    #[test]
+    fn a_file_that_releases_are_judged_by_is_missed_before_the_first_roll() {
+        assert_eq!(Keyring::problem(&Reach::default()), None);
+        for (key, value) in [
+            ("builders", "['/absent']"),
+            ("tee_verifiers", "['/absent']"),
+            ("rebuilt", "'/absent'"),
+        ] {
+            let configured = toml::from_str(&format!("{key} = {value}")).unwrap();
+            let told = Keyring::problem(&configured).unwrap();
+            assert!(told.contains(key) && told.contains("/absent"), "{told}");
+        }
+    }
 
     /// It joined after a hostile member had put a repository of its own into the log.
     #[tokio::test]
