@@ -168,7 +168,7 @@ pub struct Preview {
     pub archive_sha256: Option<Digest>,
     pub blocked: Vec<BlockedGate>,
     pub ready: bool,
-    /// What it rests on; `execute` takes it.
+    /// What it rests on; `execute` takes it. Absent until each of its nodes has reported what it runs.
     pub basis: Option<Digest>,
     pub refused: Option<Problem>,
 }

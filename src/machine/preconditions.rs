@@ -17,16 +17,17 @@ use crate::plans::progress;
 use crate::snapshots::Status;
 
 /// Digest of which nodes there are, and of what those run that are `asked` for. Health is no part of it: gates judge that.
-pub fn basis(state: &State, asked: Option<&BTreeSet<NodeName>>) -> Digest {
+/// `None` while one of them has not said yet what it runs: its first word would look like a change.
+pub fn basis(state: &State, asked: Option<&BTreeSet<NodeName>>) -> Option<Digest> {
     let mut bytes = Vec::new();
     for (name, node) in &state.nodes {
         bytes.extend(format!("\n{name} {} ", node.member).bytes());
-        let runs = node.database.digest.or(node.database.installed);
-        if let Some(runs) = runs.filter(|_| asked.is_none_or(|asked| asked.contains(name))) {
+        if asked.is_none_or(|asked| asked.contains(name)) {
+            let runs = node.database.digest.or(node.database.installed)?;
             bytes.extend(runs.as_bytes());
         }
     }
-    Digest::of(&bytes)
+    Some(Digest::of(&bytes))
 }
 
 /// A hard fork is approved for three nodes, and waits for its hours. A fourth joins, on the old release: it would run on

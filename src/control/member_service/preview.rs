@@ -119,7 +119,7 @@ pub fn foreseen(state: &State, view: &ClusterView, spec: &Spec) -> Preview {
         waves,
         blocked,
         refused: tried.refused,
-        basis: Some(preconditions::basis(state, spec.nodes.as_ref())),
+        basis: preconditions::basis(state, spec.nodes.as_ref()),
     }
 }
 

@@ -82,7 +82,7 @@ impl Apply for ExecutePlan {
         apart(state, plan.kind, &plan.strategy, &names)?;
         let (release, nodes) = (plan.release.as_ref(), plan.asked_nodes.as_ref());
         preconditions::epoch_fence(state, &plan)?;
-        if basis.is_some_and(|basis| basis != preconditions::basis(state, nodes)) {
+        if basis.is_some_and(|basis| Some(basis) != preconditions::basis(state, nodes)) {
             return Err(Refusal::PreviewOutdated);
         }
         check_request(state, release, nodes, &plan.strategy)?;

@@ -126,7 +126,7 @@ fn what_was_previewed_is_refused_once_one_of_its_nodes_runs_something_else() {
     let mut log = Log::of(3);
     let mut asked = spec(Strategy::default());
     asked.nodes = Some([name(2)].into());
-    let basis = Some(basis(&log.state, asked.nodes.as_ref()));
+    let basis = basis(&log.state, asked.nodes.as_ref());
     log.order(asked.into()).unwrap();
     let execute = || {
         ExecutePlan {
@@ -141,6 +141,21 @@ fn what_was_previewed_is_refused_once_one_of_its_nodes_runs_something_else() {
     assert_eq!(log.refuses(1, execute()), None);
     log.node(2).database = healthy(new());
     assert_eq!(log.refuses(1, execute()), Some(Refusal::PreviewOutdated));
+}
+
+/// A roll that was typed in a node's first seconds was refused.
+#[test]
+fn the_first_report_of_a_node_is_no_change_since_the_preview() {
+    let mut log = Log::of(3);
+    let reported = std::mem::take(&mut log.node(2).database);
+    let execute = ExecutePlan {
+        plan: PLAN,
+        revision: None,
+        basis: basis(&log.state, None),
+    };
+    log.order(spec(Strategy::default()).into()).unwrap();
+    log.node(2).database = reported;
+    assert_eq!(log.refuses(1, execute.into()), None);
 }
 
 #[test]
