@@ -22,7 +22,8 @@ use crate::callers::principals;
 use crate::stage::{self, PATIENCE};
 use crate::support::wait::wait_for;
 
-/// A failover that took longer, or was none, is told of with what came next.
+/// A failover that took longer, or was none, is told of with what came next. One of 30 s that ends in `returned` is no
+/// election: the node had just asked for a permit, and gets none while one of three daemons is dead.
 const SLOW_MS: u64 = 5_000;
 /// A principal may ask 50 times a second.
 const LAP: Duration = Duration::from_millis(25);
@@ -82,7 +83,7 @@ async fn once(cluster: &mut Cluster, turn: u64, step: Step, frozen: bool) -> Opt
     let took = next.as_ref().filter(counts);
     let took = took.map(|record| record.at_ms - from_ms);
     if took.is_none_or(|ms| ms > SLOW_MS) {
-        println!("late or slow at {step}: term {term}, at {from_ms}, then {next:?}");
+        eprintln!("late or slow at {step}: term {term}, at {from_ms}, then {next:?}");
     }
     if frozen {
         stage::signal(pid, Signal::CONT);
@@ -110,8 +111,10 @@ async fn begin(cluster: &Cluster, turn: u64, leader: &str, node: &str) -> (PlanI
         members: others.map(|host| host.ports.api.address()).collect(),
         ..cluster.api.clone()
     };
+    // Before the plan begins: while a long journal is read, the step that is aimed at goes by.
+    let mut journal = Journal::new(api.clone());
+    let _ = journal.read_on().await;
     let plan = api.begin_plan(&body, &version).await.unwrap();
-    let mut journal = Journal::new(api);
     let _ = journal.read_on().await;
     let term = journal.records.last().map_or(0, |record| record.term);
     (plan, journal, term)
