@@ -57,7 +57,7 @@ impl Trouble {
                 member_service.change_member(actor, None, named, act).await
             });
             let removed = removed.await;
-            if removed == Some(Ok(Reply::Done)) {
+            if removed == Some(Ok(Reply::Done)) || self.has_left(&gone) {
                 self.world.met.count("remove");
                 return;
             }
@@ -72,6 +72,17 @@ impl Trouble {
             }
             self.lasts(200, 600).await;
         }
+    }
+
+    /// Also when the answer was lost: asked again, the cluster knows no such node.
+    fn has_left(&self, gone: &NodeName) -> bool {
+        let states = self.world.states();
+        let newest = states.iter().max_by_key(|(_, state)| state.head.applied);
+        newest.is_some_and(|(_, state)| {
+            let mut voters = state.head.membership.voters.iter();
+            !state.nodes.contains_key(gone)
+                && voters.all(|voter| state.node_of_member(*voter).is_some())
+        })
     }
 
     /// Nobody leaves while a node is in hand, or stays down with what a plan brought: that is taken back first, as `status`
