@@ -38,6 +38,7 @@ use super::readiness::Switch;
 use super::trust::Keyring;
 use crate::base::digest::Digest;
 use crate::base::duration::Millis;
+use crate::base::ids::NodeName;
 use crate::fleet::view::Sample;
 
 /// This host: its files, its database's process, and the database's own interface.
@@ -107,6 +108,24 @@ impl Executor {
         Self { local, ..self }
     }
 
+    /// What a plan will ask of this host beside the swap.
+    async fn could(
+        &self,
+        hooks: &[NodeName],
+        delegate: bool,
+        copy_data: bool,
+    ) -> Result<(), Failure> {
+        self.local.has(hooks).await?;
+        if delegate {
+            let can = self.adapter.can_delegate();
+            can.map_err(|error| Failure::new(FailureKind::Lasting, error.to_string()))?;
+        }
+        if copy_data {
+            self.could_copy_data().await?;
+        }
+        Ok(())
+    }
+
     async fn effect(&self, effect: &Effect) -> Result<Gave, Failure> {
         match effect {
             Effect::Stage {
@@ -118,18 +137,15 @@ impl Executor {
                 hooks,
                 timeout,
             } => {
-                self.local.has(hooks).await?;
-                let running = running.as_deref();
-                if *delegates {
-                    let can = self.adapter.can_delegate();
-                    can.map_err(|error| Failure::new(FailureKind::Lasting, error.to_string()))?;
-                }
-                if *back_up_data {
-                    self.could_copy_data().await?;
-                }
-                self.stage(target, running, url, *timeout).await
+                self.could(hooks, *delegates, *back_up_data).await?;
+                self.stage(target, running.as_deref(), url, *timeout).await
             }
-            Effect::CheckBackup { digest } => self.check_backup(digest).await,
+            Effect::CheckBackup { digest, restore } => {
+                if let Some(backup) = restore {
+                    self.could_restore(backup).await?;
+                }
+                self.check_backup(digest).await
+            }
             Effect::Drain { hooks, timeout } => self.drain(hooks, *timeout).await,
             Effect::WaitDrained { timeout } => self.wait_drained(*timeout).await,
             Effect::Undrain => self.undrain().await,
@@ -144,7 +160,8 @@ impl Executor {
             Effect::Swap {
                 digest,
                 not_after_ms,
-            } => self.swap(digest, *not_after_ms).await,
+                locked,
+            } => self.swap(digest, *not_after_ms, *locked).await,
             Effect::Stop {
                 timeout,
                 stays_down,
@@ -153,9 +170,13 @@ impl Executor {
                 digest,
                 with,
                 copy,
+                restore,
                 timeout,
             } => {
                 self.ready_data(digest, *with, copy.as_ref()).await?;
+                if let Some(restore) = restore {
+                    self.restore(restore).await?;
+                }
                 self.start(digest, *with, *timeout).await
             }
             Effect::AskPeers { timeout } => self.ask_peers(*timeout).await,

@@ -10,6 +10,7 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 use tokio::time::timeout;
 
+use super::lock::ExecutorLock;
 use super::session::{ResourceLimits, end_group, own_session, spawn};
 
 /// Of its last line, for people.
@@ -34,6 +35,29 @@ pub enum Error {
 /// Runs a program with its arguments until it ends with 0, `input` on its standard input. `NODE` tells it of which node
 /// it is about.
 pub async fn run(words: &[String], node: &str, input: &str, within: Duration) -> Result<(), Error> {
+    run_with(words, &[("NODE", node)], input, None, within).await
+}
+
+/// One that must not run twice at once: a daemon that is started after the death of this one ends it first.
+pub async fn run_holding(
+    lock: &ExecutorLock,
+    words: &[String],
+    variables: &[(&str, &str)],
+    within: Duration,
+) -> Result<(), Error> {
+    let ran = run_with(words, variables, "", Some(lock), within).await;
+    // The note of a program that has ended holds nobody up.
+    let _ = lock.note_acting(None).await;
+    ran
+}
+
+async fn run_with(
+    words: &[String],
+    variables: &[(&str, &str)],
+    input: &str,
+    lock: Option<&ExecutorLock>,
+    within: Duration,
+) -> Result<(), Error> {
     let Some((program, arguments)) = words.split_first() else {
         return Ok(());
     };
@@ -46,11 +70,12 @@ pub async fn run(words: &[String], node: &str, input: &str, within: Duration) ->
     let said = tempfile::tempfile().or_else(nowhere);
     let said = said.and_then(|said| Ok((said.try_clone()?, said.try_clone()?, said)));
     let (stdout, stderr, mut said) = said.map_err(|error| failed(error.to_string()))?;
+    let stdin = lock.map_or_else(|| Ok(Stdio::piped()), ExecutorLock::for_child);
     let mut command = Command::new(program);
     command
         .args(arguments)
-        .env("NODE", node)
-        .stdin(Stdio::piped())
+        .envs(variables.iter().copied())
+        .stdin(stdin.map_err(|error| failed(error.to_string()))?)
         .stdout(stdout)
         .stderr(stderr)
         .kill_on_drop(true);
@@ -59,6 +84,12 @@ pub async fn run(words: &[String], node: &str, input: &str, within: Duration) ->
         .await
         .map_err(|error| failed(format!("cannot be run: {error}")))?;
     let leader = child.id();
+    if let Some(lock) = lock
+        && let Err(error) = lock.note_acting(leader).await
+    {
+        let _ = leader.map(end_group);
+        return Err(failed(error.to_string()));
+    }
     let ended = async {
         if let Some(mut pipe) = child.stdin.take() {
             // One that does not read it may have done its work all the same.

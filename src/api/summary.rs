@@ -13,7 +13,7 @@ use crate::control::service::Reading;
 use crate::decision::waiting::{self, Wait, WaitKind};
 use crate::journal::record::who;
 use crate::journal::words::because;
-use crate::machine::commands::roll_back_plan::{newest_update, targets};
+use crate::machine::commands::roll_back_plan::{newest_update, still_on, targets};
 use crate::machine::held;
 use crate::machine::no_return;
 use crate::machine::restart::version_of;
@@ -441,6 +441,8 @@ impl NewestUpdate {
         let taken_back_by = state.plans.values().rev().find(took_back);
         let turned = matches!(plan.status, Status::RollingBack | Status::RolledBack);
         let back: Vec<NodeName> = targets(state, plan).into_keys().collect();
+        let is_restored = taken_back_by.is_some_and(|back| back.status == Status::Completed)
+            && still_on(state, plan).is_empty();
         let strategy = &plan.strategy;
         let written = plan.written_since(&Scope::All).into_iter();
         let written = written.filter(|name| back.contains(name)).cloned();
@@ -451,7 +453,7 @@ impl NewestUpdate {
         });
         Self {
             back_to_revoked: revoked.map(ToString::to_string),
-            past_no_return: no_return::check(state, plan).is_err(),
+            past_no_return: no_return::check(state, plan).is_err() && !is_restored,
             gives_up_writes_on: written.collect(),
             plan: plan.id,
             status: PlanStatus::from(&plan.status),

@@ -9,7 +9,7 @@ use super::args::Format;
 use super::exit::{Exit, Failure};
 use super::output;
 use super::restart::{RestartArgs, restart};
-use super::rollback::rollback;
+use super::rollback::{restore, rollback};
 use super::say::note;
 use super::status::{WIDTH, wrapped};
 use super::strategy::{ReleaseStrategyArgs, given};
@@ -37,6 +37,9 @@ pub enum Verbs {
     Rollback {
         /// The newest update where absent
         plan: Option<String>,
+        /// The data go back too, to the backups of `roll --snapshot`: what was written since is lost
+        #[arg(long)]
+        restore: bool,
     },
 }
 
@@ -112,7 +115,11 @@ pub(super) async fn run(session: &Session, verbs: Verbs) -> Done {
     match verbs {
         Verbs::Roll(args) => roll(session, *args).await,
         Verbs::Restart(args) => restart(session, *args).await,
-        Verbs::Rollback { plan } => rollback(session, plan).await,
+        Verbs::Rollback {
+            plan,
+            restore: true,
+        } => restore(session, plan).await,
+        Verbs::Rollback { plan, .. } => rollback(session, plan).await,
     }
 }
 

@@ -8,8 +8,9 @@ use super::exit::{Exit, Failure};
 use super::roll::with_cautions;
 use super::say::note;
 use super::{Done, Session, confirm, watch};
+use crate::api::Nothing;
 use crate::api::plan::PlanStatus;
-use crate::api::plans::{RollBack, ShownPlan};
+use crate::api::plans::{PlanWritten, Restorable, RollBack, ShownPlan, Written};
 use crate::api::summary::{NewestUpdate, Summary, Verdict};
 use crate::base::duration::told;
 use crate::base::ids::NodeName;
@@ -65,6 +66,45 @@ pub(super) async fn rollback(session: &Session, named: Option<String>) -> Done {
         }
     };
     go_back(session, &id).await
+}
+
+/// `rollback --restore`. An update that is still live is cancelled first.
+pub(super) async fn restore(session: &Session, named: Option<String>) -> Done {
+    let summary: Summary = session.client.get("/summary").await?;
+    let newest = summary.newest_update.as_ref().filter(|_| named.is_none());
+    one_is_meant(&summary, newest)?;
+    let id = named.or(newest.map(|update| update.plan.to_string()));
+    let id = id.ok_or_else(|| Failure::usage("no update has changed a node yet"))?;
+    let path = format!("/plans/{id}/restore");
+    let Restorable { backups } = session.client.get(&path).await?;
+    let ShownPlan { plan, .. } = session.client.get(&format!("/plans/{id}")).await?;
+    let nodes: Vec<&str> = backups.keys().map(NodeName::as_str).collect();
+    let (version, began) = (
+        plan.version.unwrap_or_default(),
+        plan.executed_at.unwrap_or_default(),
+    );
+    let question = format!(
+        "Take back {version} on {}, and restore the backups made for {id}?",
+        few(&nodes)
+    );
+    let mut cautions = vec![format!(
+        "what clients wrote there since those backups is lost; {id} began at {began}"
+    )];
+    let is_live = plan.ended_at.is_none();
+    if is_live {
+        cautions.push(format!(
+            "{id} is cancelled first; a node that it updates until then is restored too"
+        ));
+    }
+    confirm::agree(session, &with_cautions(question, &cautions))?;
+    if is_live {
+        let cancel = format!("/plans/{id}/cancel");
+        let cancelled: PlanWritten = session.client.post(&cancel, &Nothing {}).await?;
+        if !matches!(cancelled.plan, Written::Whole(plan) if plan.ended_at.is_some()) {
+            watch::watch(session, &id, PlanStatus::Cancelled).await?;
+        }
+    }
+    watch::act(session, &path, &Nothing {}, |_| PlanStatus::RolledBack).await
 }
 
 async fn go_back(session: &Session, id: &str) -> Done {

@@ -88,6 +88,7 @@ arguments = ["--host", "127.0.0.1", "--port", "9090", "--data-dir", "/var/lib/ae
                                     # they run within the limits of the daemon's own unit, and are read anew each time
 # after_drain = ["/usr/local/bin/deregister"]       # once it left the balancer; must end with 0 before the database stops
 # after_undrain = ["/usr/local/bin/register"]       # once it may have traffic again
+# restore = ["/usr/local/bin/restore-backup"]       # for `rollback --restore`, while the database is down; BACKUP says which
 # [hooks.named.migrate]             # only where a plan asks for it: `roll --hook migrate`. Each has 30 s,
                                     # and may be run again after a failure
 # before = ["/usr/local/bin/migrate", "prepare"]    # before the database stops

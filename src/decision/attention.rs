@@ -19,6 +19,8 @@ use crate::base::text::few;
 use crate::fleet::node::Node;
 use crate::fleet::view::{ClusterView, Host, Sample};
 use crate::machine::approvals;
+use crate::machine::commands::restore_backups::{self, failed_restore};
+use crate::machine::commands::roll_back_plan::newest_update;
 use crate::machine::commands::{leave_revoked, roll_newest};
 use crate::machine::held;
 use crate::machine::no_return;
@@ -62,6 +64,7 @@ pub fn explain(state: &State, view: &ClusterView) -> Vec<Wait> {
     );
     waits.extend(two_nodes(state));
     no_way_back(state, &mut waits);
+    restoring(state, &mut waits);
     with_those_that_are_left(state, view, &mut waits);
     waits.sort_by_key(|wait| wait.kind);
     waits
@@ -80,6 +83,35 @@ fn no_way_back(state: &State, waits: &mut Vec<Wait>) {
             }
         }
         waits.push(waiting::no_return(plan));
+    }
+}
+
+/// Behind a point of no return the backups are a way out, too. A restore that failed is tried again.
+fn restoring(state: &State, waits: &mut [Wait]) {
+    let help = |when: &str, plan| Help {
+        when: when.to_owned(),
+        command: format!("aegis-updates rollback {plan} --restore"),
+    };
+    let at_rest = state.nodes.values().filter(|_| state.live_plan().is_none());
+    let failed = at_rest
+        .filter_map(|node| Some((node, failed_restore(state, node)?)))
+        .next();
+    let newest = newest_update(state)
+        .filter(|plan| plan.past_no_return && restore_backups::backups(state, plan).is_ok());
+    for wait in waits {
+        let rolls = |help: &Help| help.command.starts_with("aegis-updates roll ");
+        if let Some((node, plan)) = failed {
+            // No release is the right one for half of a backup.
+            wait.help.retain(|help| !rolls(help));
+            if wait.subject.as_deref() == Some(node.name.as_str()) {
+                wait.help.push(help("to try the restore again", plan));
+            }
+        } else if let Some(plan) = newest
+            && wait.help.iter().any(rolls)
+        {
+            wait.help
+                .push(help("to restore the backups, losing newer writes", plan.id));
+        }
     }
 }
 

@@ -137,12 +137,15 @@ fn is_late(
         ),
         progress::Status::Updating { step } | progress::Status::RollingBack { step } => {
             let (name, deadline, class) = of_step(&plan.strategy, *step);
-            // The last one may have to be checked until then.
-            let others = match plan.strategy.hard_fork && *step == Some(Step::Rejoining) {
-                true => plan.strategy.deadlines.verify.0,
-                false => 0,
+            let deadlines = &plan.strategy.deadlines;
+            let moves_data = || plan.backs_up_data() || plan.restores(&node.name).is_some();
+            let more = match step {
+                // The last one may have to be checked until then.
+                Some(Step::Rejoining) if plan.strategy.hard_fork => deadlines.verify.0,
+                Some(Step::Restarting) if moves_data() => deadlines.backup.0,
+                _ => 0,
             };
-            (name, Millis(deadline.0.saturating_add(others)), class)
+            (name, Millis(deadline.0.saturating_add(more)), class)
         }
         _ => return None,
     };

@@ -26,6 +26,9 @@ pub struct Intent {
     /// Of the host's own file: programs that the plan asks for by name.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub hooks: Vec<NodeName>,
+    /// The database's own backup, by its name, on which the target starts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restore: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

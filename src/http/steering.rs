@@ -6,11 +6,11 @@ use super::kind::Kind;
 use super::route::routes;
 use super::seed::written;
 use super::strategy::changed;
-use crate::api::plans::{self as api, Approve, PlanWritten, Resume, RollBack};
+use crate::api::plans::{self as api, Approve, PlanWritten, Restorable, Resume, RollBack};
 use crate::base::ids::PlanId;
 use crate::machine::commands::{
-    ApprovePlan, CancelPlan, Command, EditPlan, OverrideGate, PausePlan, ResumePlan, RetryNode,
-    RollBackPlan, SkipNode,
+    ApprovePlan, CancelPlan, Command, EditPlan, OverrideGate, PausePlan, RestoreBackups,
+    ResumePlan, RetryNode, RollBackPlan, SkipNode, restore_backups,
 };
 use crate::machine::state::Reply;
 
@@ -23,6 +23,8 @@ routes! {
     POST "/plans/{id}/resume" Operator "Go on" resume;
     POST "/plans/{id}/cancel" Operator "End it as it is" cancel;
     POST "/plans/{id}/rollback" Operator "Take it back" rollback;
+    GET "/plans/{id}/restore" Viewer "Which backups would be restored" restorable;
+    POST "/plans/{id}/restore" Operator "Take it back, and the data to the backups made for it" restore;
     POST "/plans/{id}/nodes/{node}/retry" Operator "Try a failed or skipped node again" retry;
     POST "/plans/{id}/nodes/{node}/skip" Operator "Leave a node as it is" skip;
 }
@@ -96,6 +98,18 @@ async fn rollback(call: Call, body: RollBack) -> Result<PlanWritten, Problem> {
     let plan = call.plan()?;
     let nodes = body.nodes.as_deref().map(named_nodes).transpose()?;
     act(&call, plan, RollBackPlan { plan, nodes }).await
+}
+
+async fn restorable(call: Call) -> Result<Restorable, Problem> {
+    let (plan, state) = (call.plan()?, call.read().await?.state);
+    let backups = restore_backups::backups(&state, state.plan(plan)?)?;
+    Ok(Restorable { backups })
+}
+
+/// The answer is a new plan of kind rollback.
+async fn restore(call: Call) -> Result<PlanWritten, Problem> {
+    let plan = call.plan()?;
+    act(&call, plan, RestoreBackups { plan }).await
 }
 
 async fn retry(call: Call) -> Result<PlanWritten, Problem> {

@@ -183,6 +183,8 @@ facts! {
         };
     NoReturn { plan: PlanId, node: NodeName }
         about (plan, node) => say!("plan {plan} passes its point of no return, with {node}");
+    RestoreOrdered { plan: PlanId, node: NodeName, backup: String }
+        about (plan, node) => say!("plan {plan}: the data of {node} are to go back to {backup}");
     QuorumLost { plan: PlanId, cause: String }
         about plan => say!("plan {plan}: quorum was lost: {cause}");
 

@@ -162,7 +162,10 @@ refusals! {
         "to go forward again: `aegis-updates roll VERSION`";
     #[error("plan {plan} is past its point of no return: the release before cannot read the data any more")]
     PastNoReturn { plan: PlanId } = "past_no_return", Conflict, Client,
-        "roll a newer release: `aegis-updates roll VERSION --irreversible --instead`";
+        "roll a newer release: `aegis-updates roll VERSION --irreversible --instead`; or, if it was rolled with --snapshot: `aegis-updates rollback {plan} --restore`";
+    #[error("the database of {node} made no backup for plan {plan}: only `roll --snapshot` has it make one")]
+    NoBackup { plan: PlanId, node: NodeName } = "no_backup", Unprocessable, Client,
+        "to go back with the data as they are: `aegis-updates rollback {plan}`; from an irreversible release only a newer one leads on";
     #[error("this release is irreversible, and a hard fork that fails must go back: else nobody would serve")]
     WayBackNeeded = "way_back_needed", Unprocessable, Client,
         "roll it with --back-up-data, and without --irreversible";

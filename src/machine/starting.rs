@@ -133,6 +133,7 @@ pub fn stage(state: &mut State, id: PlanId, name: &NodeName) -> Result<(), Refus
     let deadlines = plan.strategy.deadlines.clone();
     let hard_fork = plan.strategy.hard_fork;
     let hooks = plan.strategy.hooks.clone();
+    let restore = plan.restores(name);
     let restart = plan.kind == Kind::Restart;
     let node = state.node_mut(name)?;
     if let Some(slot) = &mut node.slot {
@@ -148,6 +149,7 @@ pub fn stage(state: &mut State, id: PlanId, name: &NodeName) -> Result<(), Refus
         hard_fork,
         restart,
         hooks,
+        restore,
     });
     node.answered = None;
     node.open.clear();

@@ -123,6 +123,15 @@ pub const EDGES: &[(&str, &str, &str)] = &[
 ];
 
 impl Plan {
+    /// The backup to which this plan takes the node's data back.
+    pub fn restores(&self, node: &NodeName) -> Option<String> {
+        self.nodes
+            .get(node)?
+            .backup
+            .clone()
+            .filter(|_| self.leads_back())
+    }
+
     pub fn execute(&mut self) -> Result<(), WrongStatus> {
         self.edge(
             "execute",

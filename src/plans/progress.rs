@@ -177,6 +177,9 @@ pub struct Progress {
     /// Clients may have written through the plan's binary.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_served: bool,
+    /// The backup that its database made for this update; in a plan of kind rollback, the one that is restored.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup: Option<String>,
 }
 
 /// How far on the way forward: by the status in the order of the way, then by the step.
@@ -402,6 +405,7 @@ impl Progress {
             away_since_run_ms: None,
             cut_off_since_run_ms: None,
             has_served: false,
+            backup: None,
         }
     }
 

@@ -10,6 +10,8 @@ use crate::support::http::request;
 use crate::support::release::reference_node;
 use crate::support::wait::wait_for;
 
+const COPIED: &[&str] = &["--back-up-data"];
+
 async fn offered(cluster: &Cluster, version: &str) -> (String, Release) {
     let origin = cluster.origin.as_ref().unwrap();
     let recipe = Recipe::faulty(version, "changes-format");
@@ -17,18 +19,15 @@ async fn offered(cluster: &Cluster, version: &str) -> (String, Release) {
     (origin.url(version), release.unwrap())
 }
 
-async fn roll(cluster: &Cluster, version: &str, url: &str, sha256: &str) -> std::process::Output {
-    let roll = [
-        "--yes",
-        "roll",
-        version,
-        "--url",
-        url,
-        "--sha256",
-        sha256,
-        "--back-up-data",
-    ];
-    typed(cluster, "n2", &[&roll, &HASTE[..]].concat()).await
+async fn roll(
+    cluster: &Cluster,
+    version: &str,
+    url: &str,
+    sha256: &str,
+    how: &[&str],
+) -> std::process::Output {
+    let roll = ["--yes", "roll", version, "--url", url, "--sha256", sha256];
+    typed(cluster, "n2", &[&roll, &HASTE[..], how].concat()).await
 }
 
 fn address(cluster: &Cluster, host: usize) -> String {
@@ -63,12 +62,12 @@ async fn data_go_back_with_the_program_that_wrote_them() {
 
     // It says another version than it was rolled as: no client gets to it, and each node goes back by itself.
     let (url, release) = offered(&cluster, "1.1.0").await;
-    let refused = roll(&cluster, "1.0.5", &url, &release.sha256).await;
+    let refused = roll(&cluster, "1.0.5", &url, &release.sha256, COPIED).await;
     assert_eq!(refused.status.code(), Some(11), "{refused:?}");
     stage::all_healthy(&cluster, &observer).await;
     assert!(has(&cluster, 0, "before").await && has(&cluster, 2, "before").await);
 
-    let rolled = roll(&cluster, "1.1.0", &url, &release.sha256).await;
+    let rolled = roll(&cluster, "1.1.0", &url, &release.sha256, COPIED).await;
     assert!(rolled.status.success(), "{rolled:?}");
     assert!(has(&cluster, 1, "before").await);
     write(&cluster, "after").await;
@@ -87,4 +86,75 @@ async fn data_go_back_with_the_program_that_wrote_them() {
             .join(".aegis-updates/given-up");
         assert!(set_aside.is_dir(), "{set_aside:?}");
     }
+}
+
+fn restores_by(cluster: &Cluster, script: &str) {
+    for host in &cluster.hosts {
+        let text = std::fs::read_to_string(host.config_path()).unwrap();
+        let text = text.replace("\nrestore =", "\n# restore =");
+        let words = json!([
+            "sh",
+            "-c",
+            format!("cd $0 && {script}"),
+            host.database_dir()
+        ]);
+        std::fs::write(
+            host.config_path(),
+            text.replace("[hooks]", &format!("[hooks]\nrestore = {words}")),
+        )
+        .unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_databases_backups_lead_back_from_an_irreversible_release() {
+    let cluster = stage::cluster().await;
+    let observer = stage::observe(&cluster).await;
+    let says = async |words: &[&str], what: &str| {
+        let output = typed(&cluster, "n1", words).await;
+        let said = String::from_utf8([output.stderr, output.stdout].concat()).unwrap();
+        println!("$ {}\n{said}", words.join(" "));
+        assert!(said.contains(what), "{what}");
+        output.status.success()
+    };
+    let restore = ["--yes", "rollback", "--restore"];
+    write(&cluster, "before").await;
+    let (url, release) = offered(&cluster, "1.1.0").await;
+    let how = ["--irreversible", "--snapshot", "--canary", "2"];
+    roll(&cluster, "1.1.0", &url, &release.sha256, &how).await;
+    write(&cluster, "after").await;
+    assert!(!says(&["--yes", "rollback"], "--restore").await);
+
+    assert!(!says(&restore, "adapter_cannot").await);
+    stage::all_healthy(&cluster, &observer).await;
+
+    restores_by(&cluster, "rm -f data.log && echo the tape tore && false");
+    assert!(!says(&restore, "tore").await);
+    says(&["status"], "rollback p-1 --restore").await;
+    let mut serving = 0;
+    for host in 0..3 {
+        serving += usize::from(
+            request("GET", &address(&cluster, host), "/health", None)
+                .await
+                .is_ok(),
+        );
+    }
+    assert_eq!(
+        serving, 2,
+        "nothing starts on half a restore, and no other node follows"
+    );
+
+    restores_by(&cluster, "cp backups/$BACKUP/data.log .");
+    assert!(says(&restore, "1.0.0").await);
+    let mut untouched = 0;
+    for host in 0..3 {
+        assert!(has(&cluster, host, "before").await);
+        untouched += usize::from(has(&cluster, host, "after").await);
+    }
+    assert_eq!(
+        untouched, 1,
+        "the node that was never updated keeps its data"
+    );
+    says(&["status"], "1.1.0 was taken back").await;
+    assert!(!says(&restore, "nothing_to_roll_back").await);
 }

@@ -164,6 +164,47 @@ async fn nor_do_they_where_a_host_reboots_or_is_cut_off() {
     assert!(together.is_empty(), "{together:?} of {met:?}");
 }
 
+/// The old database of n1 is frozen, so its stop takes as long as this test likes. Meanwhile n2 has swapped, and reboots.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_host_that_reboots_after_its_swap_waits_for_the_last_old_database() {
+    let mut cluster = stage::cluster().await;
+    let observer = stage::observe(&cluster).await;
+    let frozen = observer.record().running("n1").unwrap().life.pid;
+    let hook = json!(["sh", "-c", format!("kill -STOP {frozen}")]);
+    let path = cluster.hosts[0].config_path();
+    let text = std::fs::read_to_string(&path).unwrap();
+    std::fs::write(
+        path,
+        text.replace("after_drain = []", &format!("after_drain = {hook}")),
+    )
+    .unwrap();
+    let rolled = roll(
+        &cluster,
+        Recipe::sound("1.1.0"),
+        &["--detach", "--in-flight", "abort"],
+    )
+    .await;
+    assert!(rolled.status.success(), "{rolled:?}");
+    let address = cluster.hosts[1].ports.database.address().to_string();
+    let is_down = async || request("GET", &address, "/health", None).await.is_err();
+    wait_until(PATIENCE, "n2 has stopped", is_down).await;
+    strike(&mut cluster, "n2", Strike::Reboot(Duration::ZERO)).await;
+    // As systemd or PM2 would.
+    let started = std::process::Command::new(cluster.hosts[1].install_path())
+        .arg("--help")
+        .output();
+    assert_eq!(
+        started.unwrap_err().kind(),
+        std::io::ErrorKind::PermissionDenied
+    );
+    assert!(is_down().await);
+
+    stage::signal(frozen, Signal::CONT);
+    let ended = typed(&cluster, "n3", &["plan", "watch", "p-1"]).await;
+    assert!(ended.status.success(), "{ended:?}");
+    stage::all_healthy(&cluster, &observer).await;
+}
+
 /// A client that works on in its session, until it is told to stop: the newest that was acknowledged.
 async fn works(path: String, address: String, stop: CancellationToken) -> u64 {
     let mut acknowledged = 0;

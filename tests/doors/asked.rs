@@ -12,8 +12,9 @@ use aegis_updates::machine::commands::{
     ClearDrift, CloseMembership, Command, DropScope, EditPlan, ExecutePlan, FormCluster, HoldRolls,
     InvalidateCache, KeepMetadata, KeepScope, LiftQuarantine, OpenMembership, OverrideGate,
     PausePlan, ProposeSnapshot, PruneJournal, QuarantineRelease, RaiseVersion, ReleaseHold,
-    ReleaseSlot, ReplaceAdmin, ReplaceAuthority, RestoreRecords, ResumePlan, RetryNode,
-    RevokeToken, RollBackPlan, ScheduleRolls, Settings, SkipNode, TrustRepository, UndrainNode,
+    ReleaseSlot, ReplaceAdmin, ReplaceAuthority, RestoreBackups, RestoreRecords, ResumePlan,
+    RetryNode, RevokeToken, RollBackPlan, ScheduleRolls, Settings, SkipNode, TrustRepository,
+    UndrainNode,
 };
 use aegis_updates::plans::deadlines::Deadlines;
 use aegis_updates::plans::gates::Gate;
@@ -61,6 +62,7 @@ pub fn of_operators() -> Vec<Command> {
             }));
         }
         commands.push(Command::CancelPlan(CancelPlan { plan }));
+        commands.push(RestoreBackups { plan }.into());
         for nodes in [None, Some([name(2)].into()), Some([name(9)].into())] {
             commands.push(Command::RollBackPlan(RollBackPlan { plan, nodes }));
         }

@@ -16,8 +16,7 @@ pub async fn nothing_to_roll_back() -> Case {
     (rig, steer("rollback"))
 }
 
-/// Its update was completed, and its way back cancelled.
-pub async fn took_back() -> Case {
+async fn completed() -> Rig {
     let rig = Rig::running().await;
     let new = spec(None, Strategy::default()).release.unwrap().binary();
     let runs = Database {
@@ -37,6 +36,16 @@ pub async fn took_back() -> Case {
         };
         rig.see(number, runs.clone(), there).await;
     }
+    rig
+}
+
+pub async fn no_backup() -> Case {
+    (completed().await, steer("restore"))
+}
+
+/// Its update was completed, and its way back cancelled.
+pub async fn took_back() -> Case {
+    let rig = completed().await;
     let (plan, nodes) = (PLAN, None);
     rig.must(ME, Command::RollBackPlan(RollBackPlan { plan, nodes }))
         .await;

@@ -101,6 +101,7 @@ refusals! {
         NothingToRollBack 422 nothing_to_roll_back,
         TookBack 422 took_back,
         PastNoReturn 409 past_no_return,
+        NoBackup 422 no_backup,
         WayBackNeeded 422 way_back_needed,
         EpochFenced 409 epoch_fenced,
         PreviewOutdated 412 preview_outdated,

@@ -125,6 +125,7 @@ impl Host {
         self.run(Effect::Swap {
             digest,
             not_after_ms,
+            locked: false,
         })
         .await
     }
@@ -226,7 +227,10 @@ async fn only_the_rollback_target_counts_as_kept() {
     let target = Digest::of(b"the release that ran at preflight");
     let refused = host.back_up(target, LONG).await.unwrap_err();
     assert_eq!(refused.kind, FailureKind::Lasting, "{}", refused.detail);
-    let check = Effect::CheckBackup { digest: target };
+    let check = Effect::CheckBackup {
+        digest: target,
+        restore: None,
+    };
     assert!(host.run(check.clone()).await.is_err());
     // Once kept it counts, whatever runs.
     let kept = host.places.backups.join(target.to_string());

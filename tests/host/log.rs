@@ -74,6 +74,7 @@ impl Log {
                 hard_fork: false,
                 hooks: Vec::new(),
                 restart: false,
+                restore: None,
             });
         });
     }

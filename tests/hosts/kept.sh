@@ -171,6 +171,33 @@ kill -TERM "$load" && wait "$load" && status=0 || status=$?
 cat "$LAB/load"
 [ "$status" = 0 ] || fail "requests failed"
 
+say "a hard fork: db2 loses its power after its swap, while the old database of db3 takes long to stop"
+roll_as() { # VERSION OPTION …
+    on 1 aegis-updates --yes roll "$@" --soak 1s --url "http://10.91.0.254:8000/$1" --sha256 "$(sha256sum "$LAB/origin/$1")"
+}
+for i in $HOSTS; do
+    words='["true"]'
+    [ "$i" != 3 ] || words='["pkill", "-STOP", "-x", "aegis-server"]'
+    printf '\n[hooks.named.slow]\nbefore = %s\n' "$words" | on "$i" tee -a /etc/aegis-updates/config.toml > /dev/null
+done
+if [ "$manager" = systemd ]; then
+    # It would thaw what it stops.
+    on 3 sed -i '/^Restart=/a ExecStop=sh -c "until [ -e /run/go ]; do sleep 0.2; done"' /etc/systemd/system/aegis.service
+    on 3 systemctl daemon-reload
+fi
+roll_as "$new" --hard-fork --in-flight abort --hook slow --detach
+only_db3() { [[ $(pids) = "none none "[0-9]* ]]; }
+until_so 60 only_db3
+lab_cut 2 && lab_boot 2 && lab_wait 2
+has_tried() { on 2 bash -c 'journalctl -u aegis; cat ~/.pm2/pm2.log; true' 2> /dev/null | grep 'Permission denied\|EACCES' | tail -n 1; }
+until_so 20 has_tried
+only_db3 || fail "the new release runs beside the old one: $(pids)"
+on 3 bash -c 'touch /run/go; pkill -CONT -x aegis-server || true'
+on 1 aegis-updates watch | tail -n 3
+on 1 aegis-updates --yes rollback | tail -n 3
+[ "$manager" != systemd ] || on 3 sed -i /^ExecStop=/d /etc/systemd/system/aegis.service
+until_so 60 is_ok
+
 say "a package update of the database's file, and all hosts lose their power"
 for i in $HOSTS; do
     on "$i" install /dev/stdin /opt/aegis/next < "${releases[$new]}"

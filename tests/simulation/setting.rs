@@ -78,6 +78,7 @@ impl Setting {
             for asked in &mut setting.asked {
                 asked.irreversible = std::mem::take(&mut asked.back_up_data);
             }
+            setting.strategy.snapshot |= form > 0 && setting.operator_acts;
         }
         setting
     }

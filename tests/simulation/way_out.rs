@@ -5,8 +5,8 @@ use aegis_updates::cli::Cli;
 use aegis_updates::decision::attention::explain;
 use aegis_updates::decision::waiting::{Help, Wait, WaitKind};
 use aegis_updates::machine::commands::{
-    Change, ClearDrift, Command, ExecutePlan, LiftQuarantine, OpenMembership, ResumePlan,
-    RollBackPlan, SkipNode,
+    Change, ClearDrift, Command, ExecutePlan, LiftQuarantine, OpenMembership, RestoreBackups,
+    ResumePlan, RollBackPlan, SkipNode,
 };
 use aegis_updates::plans::plan::{Direction, Status};
 use aegis_updates::plans::spec::Spec;
@@ -129,6 +129,7 @@ fn types(world: &mut World, command: &str) -> Result<(), String> {
     let node = |text: &str| text.parse().map_err(|_| format!("{text} is no node"));
     let live = world.oracle.state.live_plan().map(|plan| plan.id);
     let command = match words[1..] {
+        ["rollback", id, "--restore"] => RestoreBackups { plan: plan(id)? }.into(),
         ["rollback", id] => Command::RollBackPlan(RollBackPlan {
             plan: plan(id)?,
             nodes: None,

@@ -45,7 +45,7 @@ pub struct Settings {
     pub safe_to_stop: Option<Endpoint>,
     /// Has the database keep its sessions for the process after it.
     pub delegate: Option<Endpoint>,
-    /// Has it make a backup, and answers when that is complete.
+    /// Has it make a backup, and answers when that is complete: with its name as `id` or `backup.id`, if it has one.
     pub backup: Option<Endpoint>,
     pub probe_arguments: Vec<String>,
     pub timeout: Duration,
@@ -122,9 +122,13 @@ impl Http {
         let endpoint = self.settings.backup.as_ref().ok_or(Error::AdapterCannot {
             what: "make a backup: `database.http.backup` names no URL for that",
         })?;
-        self.expected_within(endpoint, DATABASE_BACKUP_MAX.as_duration())
+        let answer = self
+            .expected_within(endpoint, DATABASE_BACKUP_MAX.as_duration())
             .await?;
-        Ok("a backup".to_owned())
+        let said = answer.json().unwrap_or_default();
+        let mut names = ["/id", "/backup/id"].into_iter();
+        let name = names.find_map(|pointer| said.pointer(pointer)?.as_str());
+        Ok(name.unwrap_or("unnamed").to_owned())
     }
 
     pub async fn flush(&self) -> Result<Flush, Error> {

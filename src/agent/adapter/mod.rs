@@ -135,7 +135,7 @@ impl Adapter {
         }
     }
 
-    /// The database makes a backup of its own, while it serves. The answer says which, for people.
+    /// The database makes a backup of its own, while it serves. The answer is its name.
     pub async fn back_up(&self) -> Result<String, Error> {
         match self {
             Self::Aegis(aegis) => aegis.back_up().await,

@@ -12,7 +12,7 @@ use rustix::fs::OFlags;
 
 use super::plain::{digest_at, io_at, open_plain, plain};
 use super::verify::{Digests, Identity};
-use super::{Error, attributes, copy, unpacked, verify};
+use super::{Error, attributes, copy, start_lock, unpacked, verify};
 use crate::agent::boot;
 use crate::agent::files;
 use crate::agent::install::Install;
@@ -117,7 +117,7 @@ fn remove_beside(install: &Install) -> Result<(), Error> {
     for path in [part_beside(install), path_beside(install)] {
         files::remove_durably(&path).map_err(Error::Applying)?;
     }
-    Ok(())
+    start_lock::tidy(install).map_err(Error::Applying)
 }
 
 fn path_beside(install: &Install) -> PathBuf {
@@ -221,6 +221,21 @@ impl Prepared {
             }
         });
         looked.await.unwrap_or(false)
+    }
+
+    /// Whether it is installed under a [`start_lock`].
+    pub async fn set_locked(&mut self, locked: bool) -> Result<(), Error> {
+        let known = self.clone();
+        *self = files::off_runtime(move || {
+            if !start_lock::set(&known.install, &known.file, locked).map_err(Error::Applying)? {
+                return Ok(known);
+            }
+            // Its new time of change would hide what somebody else did to it.
+            let found = find(&known.install)?.filter(|found| found.is_what(&known.digest));
+            found.ok_or_else(|| known.changed(&known.path))
+        })
+        .await?;
+        Ok(())
     }
 
     fn program(&self) -> PathBuf {

@@ -20,6 +20,7 @@ pub mod room;
 pub mod shared;
 pub mod source;
 pub mod stage;
+pub mod start_lock;
 pub mod sums;
 pub mod trouble;
 pub mod unpacked;

@@ -203,6 +203,7 @@ impl Executor {
         &self,
         digest: &Digest,
         not_after_ms: Option<u64>,
+        locked: bool,
     ) -> Result<Gave, Failure> {
         let install = &self.places.install;
         let mut verified = self.verified.lock().await;
@@ -214,7 +215,7 @@ impl Executor {
             }
             *verified = prepared(install, digest).await.map_err(of_binary)?;
         }
-        let Some(ready) = verified.as_ref() else {
+        let Some(ready) = verified.as_mut() else {
             return Err(Failure::new(
                 FailureKind::Passing,
                 format!(
@@ -223,6 +224,12 @@ impl Executor {
                 ),
             ));
         };
+        // Under a permit: a node that is merely put back goes on with the data that it has.
+        let awaits_data = not_after_ms.is_some() && self.keeps_data_of(*digest).await;
+        ready
+            .set_locked(locked || awaits_data)
+            .await
+            .map_err(of_binary)?;
         apply_before(ready, not_after_ms).await.map_err(of_binary)?;
         ready.teach(&self.digests);
         *verified = None;

@@ -1,11 +1,9 @@
 //! Effects on the database's data: they are copied, or put back, while it is down.
 
-use std::fs::File;
-
 use super::Executor;
 use super::failures::{of_binary, of_data, of_process};
 use crate::agent::files::off_runtime;
-use crate::agent::machine::{DataCopy, Failure, FailureKind, With};
+use crate::agent::machine::{DataCopy, Failure, FailureKind, Restore, With};
 use crate::base::digest::Digest;
 
 impl Executor {
@@ -18,8 +16,7 @@ impl Executor {
                  this host, and restart aegis-updates",
             ));
         };
-        let keeps_down = self.process.keeps_down().await;
-        keeps_down.map_err(|error| Failure::new(FailureKind::Lasting, error.to_string()))?;
+        self.could_stay_down().await?;
         let room = off_runtime(move || data.has_room()).await;
         room.map_err(|error| {
             let failure = of_binary(error);
@@ -35,15 +32,34 @@ impl Executor {
     /// What is installed by now would meet data that a newer program wrote: its manager must not start it before they are
     /// back.
     pub(super) async fn must_stay_down(&self) -> bool {
-        let Some(data) = self.places.data.clone() else {
-            return false;
-        };
-        let (install, digests) = (self.places.install.clone(), self.digests.clone());
-        let installed = move || {
-            let file = File::open(install.program()).ok()?;
-            digests.of_file(&file).ok()
-        };
-        off_runtime(move || installed().is_some_and(|digest| data.is_kept_for(&digest))).await
+        match self.installed().await {
+            Ok(Some(installed)) => self.keeps_data_of(installed).await,
+            _ => false,
+        }
+    }
+
+    pub(super) async fn keeps_data_of(&self, program: Digest) -> bool {
+        let data = self.places.data.clone();
+        off_runtime(move || data.is_some_and(|data| data.is_kept_for(&program))).await
+    }
+
+    /// Found out while every node still serves.
+    pub(super) async fn could_restore(&self, backup: &str) -> Result<(), Failure> {
+        self.local.restorer(backup).await?;
+        self.could_stay_down().await
+    }
+
+    async fn could_stay_down(&self) -> Result<(), Failure> {
+        let keeps_down = self.process.keeps_down().await;
+        keeps_down.map_err(|error| Failure::new(FailureKind::Lasting, error.to_string()))
+    }
+
+    /// A database that runs was started on it, in an earlier life of this daemon.
+    pub(super) async fn restore(&self, restore: &Restore) -> Result<(), Failure> {
+        match self.process.running().await.map_err(of_process)? {
+            Some(_) => Ok(()),
+            None => self.local.restore(restore, &self.lock).await,
+        }
     }
 
     /// Before a start. A database that runs keeps its data.

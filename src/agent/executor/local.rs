@@ -9,9 +9,11 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::Executor;
+use crate::agent::adapter;
 use crate::agent::checks::{Checks, Objection};
 use crate::agent::files::off_runtime;
-use crate::agent::machine::{Failure, FailureKind, Gave};
+use crate::agent::lock::ExecutorLock;
+use crate::agent::machine::{Failure, FailureKind, Gave, Restore};
 use crate::agent::program;
 use crate::base::duration::Millis;
 use crate::base::ids::NodeName;
@@ -31,6 +33,9 @@ pub struct Hooks {
     pub after_drain: Vec<String>,
     /// Once the node may have traffic again. Where it fails it is run again, and no other node is taken before it worked.
     pub after_undrain: Vec<String>,
+    /// Puts the backup that `BACKUP` names in the place of the data, while the database is down. It may be run again.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub restore: Vec<String>,
     /// Only for plans that ask for them.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub named: BTreeMap<NodeName, Named>,
@@ -115,6 +120,46 @@ impl Local {
                 format!("its hook after_drain failed: {why}"),
             )
         })
+    }
+
+    /// The program that would restore this backup. The name comes from the log, and ends up in somebody's script.
+    pub async fn restorer(&self, backup: &str) -> Result<Vec<String>, Failure> {
+        let (_, hooks) = self
+            .now()
+            .await
+            .map_err(|why| Failure::new(FailureKind::Passing, why))?;
+        let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "._-:+".contains(letter);
+        let why = if hooks.restore.is_empty() {
+            let what = "restore a backup by itself: name a program for that as `restore` under [hooks] in this host's configuration";
+            adapter::Error::AdapterCannot { what }.to_string()
+        } else if backup.is_empty()
+            || backup.starts_with(['.', '-'])
+            || !backup.chars().all(is_plain)
+        {
+            format!(
+                "the database called its backup {backup:?}, which is no name to give to a program"
+            )
+        } else {
+            return Ok(hooks.restore);
+        };
+        Err(Failure::new(FailureKind::Lasting, why))
+    }
+
+    pub async fn restore(&self, restore: &Restore, lock: &ExecutorLock) -> Result<(), Failure> {
+        let Restore { backup, timeout } = restore;
+        let words = self.restorer(backup).await?;
+        let variables = [("NODE", self.node.as_str()), ("BACKUP", backup)];
+        let ran = program::run_holding(lock, &words, &variables, timeout.as_duration()).await;
+        ran.map_err(|error| {
+            Failure::new(
+                FailureKind::Lasting,
+                format!("{backup} was not restored: {error}"),
+            )
+        })?;
+        // Wherever it wrote: after a power cut the old program starts by itself.
+        off_runtime(rustix::fs::sync).await;
+        tracing::warn!(backup, "the data were restored");
+        Ok(())
     }
 
     /// Before anything is touched.

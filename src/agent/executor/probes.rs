@@ -6,7 +6,7 @@ use tokio::time::timeout;
 use super::process::seen;
 use super::{Executor, Places};
 use crate::agent::adapter::HealthSample;
-use crate::agent::binary::room;
+use crate::agent::binary::{room, start_lock};
 use crate::agent::boot;
 use crate::agent::files::off_runtime;
 use crate::agent::machine::{HealthProbe, Ledger};
@@ -16,6 +16,8 @@ use crate::base::digest::Digest;
 use crate::base::duration::Millis;
 use crate::fleet::observation::Database;
 use crate::fleet::view::{Remarks, Sample};
+
+const LOCKED: &str = "its program is locked until a plan starts it";
 
 impl Executor {
     /// `patience` is the database's time to answer.
@@ -38,6 +40,7 @@ impl Executor {
         };
         let (runs, healthy) = (running.is_some(), word.healthy && running.is_some());
         let managed = self.process.managed().await;
+        let is_locked = !runs && self.is_locked().await;
         HealthProbe {
             at_ms,
             database: Database {
@@ -52,12 +55,18 @@ impl Executor {
             process: running.map(|running| seen(running.life, self.process.restarts())),
             detail: match (runs, managed.is_held) {
                 (true, _) => (!healthy).then_some(word.detail),
+                (false, _) if is_locked => Some(LOCKED.to_owned()),
                 (false, true) => Some(format!("it was stopped by {}", managed.name)),
                 (false, false) => Some("no database runs".to_owned()),
             },
             serves_alone: self.adapter.serves_alone(),
             managed,
         }
+    }
+
+    async fn is_locked(&self) -> bool {
+        let install = self.places.install.clone();
+        off_runtime(move || start_lock::is_locked(&install)).await
     }
 
     fn hidden(&self) -> String {
@@ -88,7 +97,7 @@ impl Executor {
             .unwrap_or_else(|_| HealthSample::sick(format!("it did not answer within {patience}")))
     }
 
-    async fn installed(&self) -> Result<Option<Digest>, Error> {
+    pub(super) async fn installed(&self) -> Result<Option<Digest>, Error> {
         let (digests, path) = (
             self.digests.clone(),
             self.places.install.program().to_owned(),

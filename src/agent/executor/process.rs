@@ -1,5 +1,7 @@
 //! Effects on the database's process.
 
+use crate::agent::binary::start_lock;
+use crate::agent::files::off_runtime;
 use aegis_updates_raft::fail_point::fail_point;
 use tokio::time::timeout;
 
@@ -27,6 +29,9 @@ impl Executor {
         within: Millis,
     ) -> Result<Gave, Failure> {
         fail_point("start.before");
+        let install = self.places.install.clone();
+        let unlocked = off_runtime(move || start_lock::unlock(&install)).await;
+        unlocked.map_err(|error| of_process(Error::Io(error)))?;
         let installed = self.digests.known_at(self.places.install.program(), digest);
         self.process.knows(installed);
         let started = async {

@@ -51,7 +51,12 @@ pub enum Effect {
         timeout: Millis,
     },
     /// The target is among the backups and verifies.
-    CheckBackup { digest: Digest },
+    CheckBackup {
+        digest: Digest,
+        /// And this host could restore the database's backup of this name.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        restore: Option<String>,
+    },
     /// The adapter's drain, then what the host's own file has run for it.
     Drain {
         #[serde(default)]
@@ -84,6 +89,9 @@ pub enum Effect {
     Swap {
         digest: Digest,
         not_after_ms: Option<u64>,
+        /// Nobody can start it before `Start`: not after a crash, nor after a reboot.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        locked: bool,
     },
     /// The database's process has ended, and our own supervisor does not start it again by itself; another manager does
     /// not either where it `stays_down`.
@@ -94,6 +102,8 @@ pub enum Effect {
         digest: Digest,
         with: With,
         copy: Option<DataCopy>,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        restore: Option<Restore>,
         timeout: Millis,
     },
     /// `Gave::Peers`.
@@ -113,6 +123,13 @@ pub struct DataCopy {
     pub of: Digest,
     /// For which one is enough, however often it is tried.
     pub plan: PlanId,
+    pub timeout: Millis,
+}
+
+/// A backup that the database made takes the place of its data.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Restore {
+    pub backup: String,
     pub timeout: Millis,
 }
 

@@ -2,7 +2,7 @@
 //! down, and once restore the rollback target when that start did not help. At any time: once put the last good binary
 //! back where somebody else installed one that does not serve.
 
-use super::action::{Effect, Source, With};
+use super::action::{Effect, Source};
 use super::input::{Failure, Gave, HealthProbe};
 use super::ledger::{Alone, Owner, Phase, Work};
 use super::turn::{Flow, Turn};
@@ -53,7 +53,7 @@ impl Turn<'_> {
             return None;
         }
         match self.ledger.alone {
-            _ if self.is_amid_cutover() => None,
+            _ if self.is_amid_cutover() || self.awaits_restore(probe) => None,
             None if self.failed_past_boundary() => {
                 Some(self.begin_restoring(probe, self.rollback_target()))
             }
@@ -81,17 +81,7 @@ impl Turn<'_> {
             return None;
         }
         self.ledger.alone = Some(Alone::Started { at_ms: self.now.ms });
-        let timeout = self.deadlines().start;
-        let with = With::Before { plan: None };
-        Some(self.run(
-            Owner::Alone,
-            Effect::Start {
-                digest,
-                with,
-                copy: None,
-                timeout,
-            },
-        ))
+        Some(self.run(Owner::Alone, self.unplanned_start(digest)))
     }
 
     /// After a package update and a reboot a whole cluster may stand on a file that never served, and systemd or PM2
@@ -157,18 +147,14 @@ impl Turn<'_> {
                 Effect::Swap {
                     digest,
                     not_after_ms: None,
+                    locked: false,
                 }
             }
             part if part < STOPPED => Effect::Stop {
                 timeout: deadlines.stop,
                 stays_down: false,
             },
-            _ => Effect::Start {
-                digest,
-                with: With::Before { plan: None },
-                copy: None,
-                timeout: deadlines.start,
-            },
+            _ => self.unplanned_start(digest),
         };
         self.run(Owner::Alone, act)
     }
@@ -232,6 +218,11 @@ impl Turn<'_> {
         })
     }
 
+    /// The data may be half of one release and half of another: no program is the right one for them.
+    pub fn awaits_restore(&self, probe: &HealthProbe) -> bool {
+        self.ledger.unrestored.is_some() && self.ledger.unrestored == probe.database.installed
+    }
+
     pub fn failed_past_boundary(&self) -> bool {
         self.work().is_some_and(|work| {
             work.acted
@@ -249,6 +240,13 @@ impl Turn<'_> {
     fn rollback_target(&self) -> Option<Binary> {
         match self.work().map(|work| &work.intent.goal) {
             _ if self.work().is_some_and(Work::costs_writes) => None,
+            // It would change the restored data again.
+            _ if self
+                .work()
+                .is_some_and(|work| work.intent.restore.is_some()) =>
+            {
+                None
+            }
             // What the others run by now must not meet it.
             _ if self.is_amid_cutover() => None,
             Some(Goal::Update {

@@ -1,7 +1,7 @@
 //! The boundary and what it covers: the restart permit, then rename, stop and start. From the rename on the
 //! work is bound to end with this host's answer.
 
-use super::action::{DataCopy, Effect, With};
+use super::action::{DataCopy, Effect, Restore, With};
 use super::input::HealthProbe;
 use super::ledger::Work;
 use super::permits::Permitted;
@@ -73,6 +73,9 @@ impl Turn<'_> {
             return flow;
         }
         self.change(|work| work.acted = true);
+        if work.intent.restore.is_some() {
+            self.ledger.unrestored = Some(wanted);
+        }
         let installed = self
             .memory
             .probe
@@ -85,6 +88,7 @@ impl Turn<'_> {
         self.run_for_work(Effect::Swap {
             digest: wanted,
             not_after_ms: Some(not_after_ms),
+            locked: work.start_waits(),
         })
     }
 
@@ -150,8 +154,29 @@ impl Turn<'_> {
         // about to start a file by itself.
         self.run_for_work(Effect::Stop {
             timeout: work.intent.deadlines.stop,
-            stays_down: work.intent.hard_fork || work.copies().is_some(),
+            stays_down: work.start_waits(),
         })
+    }
+
+    /// A start that no plan asks for. A release that was installed and never started still needs its copy of the data.
+    pub fn unplanned_start(&self, digest: Digest) -> Effect {
+        let brings_it = |work: &&Work| {
+            work.intent
+                .goal
+                .wants()
+                .is_some_and(|wanted| wanted.digest == digest)
+        };
+        let unstarted = self
+            .work()
+            .filter(|_| self.ledger.swapped)
+            .filter(brings_it);
+        Effect::Start {
+            digest,
+            with: With::Before { plan: None },
+            copy: unstarted.and_then(Work::copies),
+            restore: None,
+            timeout: self.deadlines().start,
+        }
     }
 
     fn start(&mut self, work: &Work, wanted: Digest) -> Flow {
@@ -186,6 +211,10 @@ impl Turn<'_> {
                 },
             },
             copy: work.copies(),
+            restore: work.intent.restore.clone().map(|backup| Restore {
+                backup,
+                timeout: deadlines.backup,
+            }),
             timeout: deadlines.start,
         })
     }
@@ -205,6 +234,11 @@ impl Work {
             true => Vec::new(),
             false => self.intent.hooks.clone(),
         }
+    }
+
+    /// Something must happen between stop and start: the others stop too, or the data are copied or restored.
+    fn start_waits(&self) -> bool {
+        self.intent.hard_fork || self.copies().is_some() || self.intent.restore.is_some()
     }
 
     fn copies(&self) -> Option<DataCopy> {

@@ -42,6 +42,9 @@ pub struct Ledger {
     pub prepared: Option<Digest>,
     /// This machine renamed over the install path, and no process was started from it yet.
     pub swapped: bool,
+    /// Installed for data that are still to be restored from a backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unrestored: Option<Digest>,
     /// The last binary that was seen healthy.
     pub good: Option<Binary>,
     /// It lies among the backups, whatever becomes of the installed file.
@@ -163,6 +166,7 @@ impl Ledger {
             drained: false,
             prepared: None,
             swapped: false,
+            unrestored: None,
             good: None,
             kept: None,
             foreign: None,
@@ -181,6 +185,7 @@ impl Ledger {
             unready_ms: self.unready_ms,
             drained: self.drained,
             prepared: self.prepared,
+            unrestored: self.unrestored,
             good: self.good,
             kept: self.kept,
             foreign: self.foreign,

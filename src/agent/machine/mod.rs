@@ -32,7 +32,7 @@ mod putting_back;
 
 mod alone;
 
-pub use action::{Action, DataCopy, Effect, Source, With};
+pub use action::{Action, DataCopy, Effect, Restore, Source, With};
 pub use input::{
     Applied, Done, Failure, FailureKind, Gave, HealthProbe, Input, Managed, Now, Process,
 };

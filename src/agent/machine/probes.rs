@@ -127,6 +127,9 @@ impl Turn<'_> {
             && !on_trial
             && known != Some(&binary)
         {
+            self.ledger
+                .unrestored
+                .take_if(|digest| *digest == binary.digest);
             self.ledger.good = Some(binary);
         }
     }
@@ -183,6 +186,7 @@ impl Turn<'_> {
                 self.forget_process();
                 self.memory.restarts_before = None;
                 self.ledger.swapped = false;
+                self.ledger.unrestored = None;
                 self.ledger.known.process = Some(*process);
                 self.ledger.known.digest = Some(*digest);
                 if let Some(probe) = &mut self.memory.probe {

@@ -1,7 +1,7 @@
 //! Every way out: the install path as the file of the running process, nothing prepared, undrained, ready. Also
 //! outside any work nothing stays drained.
 
-use super::action::{Effect, Source, With};
+use super::action::{Effect, Source};
 use super::input::{Failure, Gave, HealthProbe};
 use super::ledger::{Owner, Phase, Work};
 use super::turn::{Flow, Turn};
@@ -93,6 +93,7 @@ impl Turn<'_> {
         self.run_for_work(Effect::Swap {
             digest: running,
             not_after_ms: None,
+            locked: false,
         })
     }
 
@@ -107,16 +108,7 @@ impl Turn<'_> {
         };
         let running = probe.database.digest;
         match running.filter(|_| probe.database.installed == running) {
-            Some(digest) => {
-                let timeout = self.deadlines().start;
-                let with = With::Before { plan: None };
-                self.run_for_work(Effect::Start {
-                    digest,
-                    with,
-                    copy: None,
-                    timeout,
-                })
-            }
+            Some(digest) => self.run_for_work(self.unplanned_start(digest)),
             None => self.next_part(),
         }
     }
@@ -198,7 +190,7 @@ impl Turn<'_> {
     /// to stop it, and nobody had work for the node any more: it stayed down. So it is started once.
     fn bring_up(&mut self, probe: &HealthProbe) -> Option<Flow> {
         let abandoned = self.failed_past_boundary() && !self.is_live() && !self.is_amid_cutover();
-        let down = probe.process.is_none() && !probe.managed.is_held;
+        let down = probe.process.is_none() && !probe.managed.is_held && !self.awaits_restore(probe);
         if !abandoned || !down || self.memory.brought_up == Some(self.ledger.newest) {
             return None;
         }
@@ -207,17 +199,7 @@ impl Turn<'_> {
             return None;
         }
         self.memory.brought_up = Some(self.ledger.newest);
-        let timeout = self.deadlines().start;
-        let with = With::Before { plan: None };
-        Some(self.run(
-            Owner::Tidying,
-            Effect::Start {
-                digest,
-                with,
-                copy: None,
-                timeout,
-            },
-        ))
+        Some(self.run(Owner::Tidying, self.unplanned_start(digest)))
     }
 
     /// What runs well is kept from the first start on: whatever becomes of the installed file, the database can be

@@ -148,6 +148,7 @@ impl Turn<'_> {
             },
             None => Effect::CheckBackup {
                 digest: target.digest,
+                restore: work.intent.restore.clone(),
             },
         })
     }

@@ -125,6 +125,8 @@ impl Listed {
         } = self.pm2_env;
         let state = match status.as_str() {
             "waiting restart" => State::Waits,
+            // It could not start the program, and says this for ever.
+            "online" if self.pid.is_none() => State::Waits,
             "stopped" => State::Stopped,
             "errored" => State::GaveUp,
             _ => State::Up,

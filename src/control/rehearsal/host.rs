@@ -212,7 +212,7 @@ impl Stage {
                 return Err(lacks("its origin gave another file than was asked for"));
             }
             Effect::Stage { target, .. } => drop(host.files.insert(target.digest)),
-            Effect::CheckBackup { digest } if !host.files.contains(digest) => {
+            Effect::CheckBackup { digest, .. } if !host.files.contains(digest) => {
                 return Err(lacks("no such backup"));
             }
             Effect::CheckBackup { .. } => {}

@@ -214,3 +214,15 @@ fn a_host_that_is_cut_off_is_noted_once_and_again_when_it_is_heard() {
     table.commit(back);
     assert_eq!(table.progress(2).cut_off_since_run_ms, None);
 }
+
+/// The host had ten minutes for the copy, and the leader gave it up long before.
+#[test]
+fn a_node_whose_data_are_copied_has_the_time_for_that() {
+    let step = Some(Step::Restarting);
+    let mut table = told(Status::Updating { step });
+    table.plan().strategy.deadlines.backup = Millis::seconds(100_000);
+    table.state.head.clock.run_ms += 90_000_000;
+    assert!(failed(&table).is_some());
+    table.plan().release.as_mut().unwrap().back_up_data = true;
+    assert_eq!(failed(&table), None);
+}

@@ -59,6 +59,7 @@ impl Apply for Grant {
         let forward = plan.goes_forward();
         let hard_fork = plan.strategy.hard_fork;
         let hooks = plan.strategy.hooks.clone();
+        let restore = plan.restores(&self.node);
         let restart = plan.kind == Kind::Restart;
         move_node(
             state,
@@ -98,6 +99,7 @@ impl Apply for Grant {
             hard_fork,
             restart,
             hooks,
+            restore,
         });
         context.facts.push(Fact::Granted {
             plan: self.plan,

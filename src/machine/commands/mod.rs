@@ -59,6 +59,7 @@ pub mod release_hold;
 pub mod release_slot;
 pub mod replace_admin;
 pub mod replace_authority;
+pub mod restore_backups;
 pub mod restore_records;
 pub mod resume_plan;
 pub mod retry_node;
@@ -164,6 +165,7 @@ commands! {
     resume_plan::ResumePlan,
     cancel_plan::CancelPlan,
     roll_back_plan::RollBackPlan,
+    restore_backups::RestoreBackups,
     retry_node::RetryNode,
     skip_node::SkipNode,
     release_slot::ReleaseSlot,

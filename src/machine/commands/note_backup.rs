@@ -40,6 +40,15 @@ impl Apply for NoteBackup {
             Ok(backup) => {
                 known.backups.insert(node.clone(), Some(backup.clone()));
                 state.snapshots.insert(known);
+                // A plan is kept for longer than its snapshot.
+                let asked = state
+                    .live_plan_of(&node)
+                    .filter(|plan| plan.snapshot == Some(snapshot));
+                if let Some(id) = asked.map(|plan| plan.id)
+                    && let Some(progress) = state.plan_mut(id)?.nodes.get_mut(&node)
+                {
+                    progress.backup = Some(backup.clone());
+                }
                 context.facts.push(Fact::DatabaseBackedUp {
                     snapshot,
                     node,

@@ -105,6 +105,18 @@ pub fn take_back(
     no_return::check(state, old)?;
     let mut targets = targets(state, old);
     targets.retain(|name, _| only.is_none_or(|only| only.contains(name)));
+    let (id, names) = add_way_back(state, context, old, targets)?;
+    start(state, context, id, &names)?;
+    Ok(Reply::Plan { id, revision: 1 })
+}
+
+/// A plan of kind rollback that can be started, and its nodes.
+pub fn add_way_back(
+    state: &mut State,
+    context: &mut Context<'_>,
+    old: &Plan,
+    targets: BTreeMap<NodeName, Binary>,
+) -> Result<(PlanId, BTreeSet<NodeName>), Refusal> {
     let names: BTreeSet<NodeName> = targets.keys().cloned().collect();
     apart(state, Kind::Rollback, &old.strategy, &names)?;
     if targets.is_empty() {
@@ -136,8 +148,7 @@ pub fn take_back(
     );
     state.plan_mut(id)?.takes_back = Some(old.id);
     lead_to(state, id, targets)?;
-    start(state, context, id, &names)?;
-    Ok(Reply::Plan { id, revision: 1 })
+    Ok((id, names))
 }
 
 /// The newest update that took a node out of service: what a person means who says "back".
@@ -157,6 +168,11 @@ pub fn targets(state: &State, old: &Plan) -> BTreeMap<NodeName, Binary> {
     if no_return::check(state, old).is_err() {
         return BTreeMap::new();
     }
+    still_on(state, old)
+}
+
+/// As [`targets`], whatever became of the data.
+pub fn still_on(state: &State, old: &Plan) -> BTreeMap<NodeName, Binary> {
     let goes_back = |(name, progress): (&NodeName, &Progress)| {
         let node = state.nodes.get(name)?;
         let target = progress.rollback_target.clone()?;

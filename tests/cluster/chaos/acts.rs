@@ -171,7 +171,9 @@ impl ModelEffects {
 fn effect(hosts: &mut Hosts, name: &NodeName, act: &Effect) -> Result<Gave, Failure> {
     let host = &mut hosts.one(name).host;
     match act {
-        Effect::CheckBackup { digest } => holds(host.backups.contains(digest), "no such backup"),
+        Effect::CheckBackup { digest, .. } => {
+            holds(host.backups.contains(digest), "no such backup")
+        }
         Effect::Drain { .. } => {
             // Not ready, it takes no traffic already.
             let away = host.ready && !host.drained;
@@ -213,6 +215,7 @@ fn effect(hosts: &mut Hosts, name: &NodeName, act: &Effect) -> Result<Gave, Fail
         Effect::Swap {
             digest,
             not_after_ms,
+            ..
         } => swap(hosts, name, *digest, *not_after_ms),
         Effect::Start { digest, .. } => start(hosts, name, *digest),
         Effect::Check { .. } => Ok(Gave::Nothing),

@@ -180,7 +180,7 @@ impl Small {
         match act {
             Effect::WaitDrained { .. } | Effect::Flush { .. } => {}
             Effect::Stage { target, .. } => host.staged = Some(target.digest),
-            Effect::CheckBackup { digest } => so = host.kept == Some(*digest),
+            Effect::CheckBackup { digest, .. } => so = host.kept == Some(*digest),
             Effect::Drain { .. } => host.drained = true,
             Effect::Undrain => host.drained = false,
             Effect::BackUp { digest, .. } => {

@@ -282,6 +282,7 @@ fn i4_the_leaders_node_first_and_a_begin_of_another_term() {
             hard_fork: false,
             hooks: Vec::new(),
             restart: false,
+            restore: None,
         });
         let permitted = Fact::Permitted {
             node: name(2),

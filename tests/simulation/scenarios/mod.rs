@@ -13,6 +13,7 @@ mod needs_operator;
 mod outages;
 mod overtaken;
 mod plain_roll;
+mod rebooted;
 mod recovered;
 mod released;
 mod retried;

@@ -149,7 +149,7 @@ impl World {
             Effect::Stage {
                 target, timeout, ..
             } => self.stage(id, target.digest, timeout.0, ends),
-            Effect::CheckBackup { digest } => holds(
+            Effect::CheckBackup { digest, .. } => holds(
                 self.member(id).host.backups.contains(digest),
                 "no such backup",
             ),
@@ -191,7 +191,8 @@ impl World {
             Effect::Swap {
                 digest,
                 not_after_ms,
-            } => self.swap(id, *digest, *not_after_ms),
+                locked,
+            } => self.swap(id, *digest, *not_after_ms, *locked),
             Effect::Stop { timeout, .. } => self.stop(id, timeout.0, ends),
             Effect::Start { .. } => self.start(id, act),
             Effect::Check { .. } => self.check(),
@@ -258,6 +259,7 @@ impl World {
         id: MemberId,
         digest: Digest,
         not_after_ms: Option<u64>,
+        locked: bool,
     ) -> Result<Gave, Failure> {
         let (now, name) = (self.now, self.member(id).name.clone());
         let clock = self.member(id).boot_ms(now);
@@ -279,6 +281,8 @@ impl World {
             ));
         }
         host.installed = Some(digest);
+        let awaits_data = host.copies.iter().any(|(_, of, _)| *of == digest);
+        host.locked = locked || (awaits_data && not_after_ms.is_some());
         host.aside = None;
         self.swap_is_covered(id, digest);
         self.trace
@@ -292,7 +296,7 @@ impl World {
                 .disk
                 .work
                 .as_ref()
-                .is_some_and(|work| work.goes_back());
+                .is_some_and(|work| work.goes_back() && work.intent.restore.is_none());
         if goes_back && self.setting.asked.iter().any(|asked| asked.irreversible) {
             let reads = self
                 .setting
@@ -391,14 +395,24 @@ impl World {
 
     fn start(&mut self, id: MemberId, act: &Effect) -> Result<Gave, Failure> {
         let Effect::Start {
-            digest, with, copy, ..
+            digest,
+            with,
+            copy,
+            restore,
+            ..
         } = act
         else {
             return Ok(Gave::Nothing);
         };
         let digest = *digest;
+        let fails = restore.is_some() && self.faulty() && self.random.percent(40);
         let host = &mut self.member_mut(id).host;
         host.ready_data(digest, *with, copy.as_ref());
+        if let Some(restore) = restore.as_ref().filter(|_| host.process.is_none()) {
+            holds(!fails, "its backup was not restored")?;
+            host.form = restore.backup.trim_start_matches("form-").parse().unwrap();
+        }
+        host.locked = false;
         if self.member(id).host.process.is_none() {
             if self.member(id).host.installed != Some(digest) {
                 return Err(Failure::new(

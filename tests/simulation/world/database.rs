@@ -1,8 +1,11 @@
 //! The database processes: start, end, and the supervisor that keeps them running.
 
+use aegis_updates::base::digest::Digest;
 use aegis_updates::base::ids::MemberId;
+use aegis_updates::fleet::intent::Goal;
 
 use super::{Event, World};
+use crate::invariants::i21;
 use aegis_updates_testbed::rules::i05;
 
 /// The supervisor waits this long, then twice as long each time, before it starts it again.
@@ -26,9 +29,39 @@ impl World {
         let host = &self.members[at].host;
         let judged = i05::judge(digest, self.setting.old, &host.staged, &host.backups);
         self.truth.judged("I5", id, judged);
+        self.started_in_turn(id, digest);
         if let Some(at) = dies {
             self.at_time(at, Event::DatabaseEnds { member: id, run });
         }
+    }
+
+    /// Whoever started it: the data were copied or restored before, where that was asked for.
+    fn started_in_turn(&mut self, id: MemberId, digest: Digest) {
+        let member = self.member(id);
+        let Some(work) = member.agent.disk.work.as_ref().filter(|work| work.acted) else {
+            return;
+        };
+        let (host, intent) = (&member.host, &work.intent);
+        let judged = match &intent.goal {
+            goal if goal.wants().is_none_or(|wanted| wanted.digest != digest) => Ok(()),
+            _ if intent.restore.is_some() => {
+                i21::can_read(self.setting.shelf[&digest].form, host.form)
+            }
+            Goal::Update {
+                back_up_data: true,
+                rollback_target,
+                ..
+            } if member.agent.disk.swapped
+                && host
+                    .copies
+                    .iter()
+                    .all(|(_, of, _)| *of != rollback_target.digest) =>
+            {
+                Err("the release is started on data of which there is no copy".to_owned())
+            }
+            _ => Ok(()),
+        };
+        self.truth.judged("I21", id, judged);
     }
 
     pub fn database_ends(&mut self, id: MemberId, run: u64) {

@@ -115,6 +115,8 @@ pub struct Host {
     pub number: usize,
     /// The file at the install path.
     pub installed: Option<Digest>,
+    /// It cannot be started.
+    pub locked: bool,
     /// The new file beside the install path.
     pub aside: Option<Digest>,
     pub staged: BTreeSet<Digest>,
@@ -141,6 +143,7 @@ impl Host {
         Self {
             number,
             installed: Some(first),
+            locked: false,
             aside: None,
             staged: BTreeSet::new(),
             broken: BTreeSet::new(),
@@ -186,7 +189,7 @@ impl Host {
 
     /// Starts what the install path holds. `None`: there is nothing to start, or it runs already.
     pub fn start(&mut self, shelf: &Shelf, now_ms: u64) -> Option<&Process> {
-        if self.process.is_some() {
+        if self.process.is_some() || self.locked {
             return None;
         }
         let release = shelf.get(&self.installed?)?;

@@ -3,9 +3,11 @@
 use aegis_updates::access::principal::{Principal, Role};
 use aegis_updates::base::ids::{MemberId, NodeName, PlanId};
 use aegis_updates::base::limits::RECONNECT_GRACE;
+use aegis_updates::machine::commands::roll_back_plan::newest_update;
 use aegis_updates::machine::commands::{
     CancelPlan, Change, Command, EditPlan, ExecutePlan, LiftQuarantine, OpenMembership, PausePlan,
-    QuarantineRelease, ReleaseSlot, ResumePlan, RetryNode, RollBackPlan, SkipNode, UndrainNode,
+    QuarantineRelease, ReleaseSlot, RestoreBackups, ResumePlan, RetryNode, RollBackPlan, SkipNode,
+    UndrainNode,
 };
 use aegis_updates::plans::plan::{Direction, Plan, Status};
 use aegis_updates::plans::progress;
@@ -53,6 +55,13 @@ impl World {
             .values()
             .next_back()
             .map(|plan| (plan.id, plan.status.clone()));
+        let backed_up = newest_update(state).filter(|plan| plan.strategy.snapshot);
+        if let Some(plan) = backed_up.map(|plan| plan.id)
+            && self.setting.operator_acts
+            && self.random.percent(40)
+        {
+            return self.says("restore", RestoreBackups { plan }.into());
+        }
         if let Some((plan, status)) = last
             && matches!(status, Status::Completed | Status::Failed)
             && self.setting.operator_acts

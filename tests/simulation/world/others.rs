@@ -142,7 +142,7 @@ impl World {
             return;
         };
         let made = match member.host.is_healthy(self.now) {
-            true => Ok(format!("backup-{}", self.now)),
+            true => Ok(format!("form-{}", member.host.form)),
             false => Err("no answer".to_owned()),
         };
         if let Some(leader) = self.log.leader.filter(|leader| self.is_awake(*leader)) {

@@ -31,6 +31,8 @@ pub const CHANGES: &[Change] = &[
         "let release = release.filter(|_| plan.status == Status::InProgress);",
         "let release = release.filter(|_| plan.status == Status::InProgress && !PLANTED);",
     ),
+    // Whoever keeps the database can start a release before its turn.
+    change("start-not-locked", "src/agent/machine/boundary.rs", "locked: work.start_waits(),", "locked: work.start_waits() && !PLANTED,"),
     // A plan begins without the approvals that are asked for.
     change(
         "approvals-ignored",

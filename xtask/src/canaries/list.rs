@@ -91,6 +91,7 @@ pub const CANARIES: &[Canary] = &[
     caught_by("stale-rejoin", SEEDS),
     caught_by("silence-is-sickness", SEEDS),
     caught_by("mixed-is-rolled-back", SEEDS),
+    caught_by("start-not-locked", SEEDS),
     caught_by("approvals-ignored", SEEDS),
     caught_by("cache-floor-falls", SEEDS),
     caught_by("writes-behind-the-fence", SEEDS),

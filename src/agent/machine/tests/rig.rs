@@ -218,6 +218,7 @@ impl Rig {
             hard_fork: false,
             hooks: Vec::new(),
             restart: self.restart,
+            restore: None,
         });
     }
 
@@ -433,6 +434,7 @@ impl Rig {
             Effect::Swap {
                 digest,
                 not_after_ms,
+                ..
             } => {
                 if not_after_ms.is_some_and(|end| self.now.ms > end) {
                     return Err(Failure::new(FailureKind::Lapsed, "too late"));

@@ -42,6 +42,7 @@ fn granted(world: &World) -> (State, Permit) {
         hard_fork: false,
         hooks: Vec::new(),
         restart: false,
+        restore: None,
     });
     node.answered = None;
     let permit = Permit {

@@ -1,0 +1,110 @@
+//! A rollback in which the data go back too, to the backups that the databases made for the update. Only a person asks for
+//! it, and it is the one way back from behind a point of no return.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::roll_back_plan::{add_way_back, still_on};
+use crate::base::ids::{NodeName, PlanId};
+use crate::fleet::node::Node;
+use crate::journal::fact::Fact;
+use crate::machine::apply::Context;
+use crate::machine::commands::{Apply, Class, Who};
+use crate::machine::edges::wrong;
+use crate::machine::refusal::Refusal;
+use crate::machine::starting::start;
+use crate::machine::state::{Reply, State};
+use crate::plans::plan::Plan;
+use crate::plans::progress::Status;
+use crate::plans::spec::Binary;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestoreBackups {
+    /// The update for which they were made.
+    pub plan: PlanId,
+}
+
+impl Apply for RestoreBackups {
+    fn who(&self) -> Who<'_> {
+        Who::Client
+    }
+
+    fn class(&self) -> Class {
+        Class::EmergencyStop
+    }
+
+    fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        let old = state.plan(self.plan)?.clone();
+        let backups = backups(state, &old)?;
+        if !old.status.is_final() {
+            return Err(wrong(old.id, &old.status, "be restored; cancel it first"));
+        }
+        let targets = targets(state, &old);
+        let (plan, names) = add_way_back(state, context, &old, targets)?;
+        for (node, backup) in backups {
+            if let Some(progress) = state.plan_mut(plan)?.nodes.get_mut(&node) {
+                progress.backup = Some(backup.clone());
+            }
+            context
+                .facts
+                .push(Fact::RestoreOrdered { plan, node, backup });
+        }
+        start(state, context, plan, &names)?;
+        Ok(Reply::Plan {
+            id: plan,
+            revision: 1,
+        })
+    }
+}
+
+/// What would be restored where: on one node at least, and on all that go back.
+pub fn backups(state: &State, old: &Plan) -> Result<BTreeMap<NodeName, String>, Refusal> {
+    let plan = old.id;
+    if let Some(update) = old.takes_back {
+        return Err(Refusal::TookBack { plan, update });
+    }
+    let targets = targets(state, old);
+    if targets.is_empty() {
+        return Err(Refusal::NothingToRollBack { plan });
+    }
+    let backup = |node| match old
+        .nodes
+        .get(&node)
+        .and_then(|progress| progress.backup.clone())
+    {
+        Some(backup) => Ok((node, backup)),
+        None => Err(Refusal::NoBackup { plan, node }),
+    };
+    targets.into_keys().map(backup).collect()
+}
+
+/// Also the nodes on which an earlier try installed the old program, and did not get it to serve.
+fn targets(state: &State, old: &Plan) -> BTreeMap<NodeName, Binary> {
+    let mut targets = still_on(state, old);
+    for (name, progress, node) in old.nodes.join(&state.nodes) {
+        if failed_restore(state, node) == Some(old.id) {
+            targets.extend(
+                progress
+                    .rollback_target
+                    .clone()
+                    .map(|target| (name.clone(), target)),
+            );
+        }
+    }
+    targets
+}
+
+/// The update whose backup this node was to get from the last plan that took it, if that left it ill.
+pub fn failed_restore(state: &State, node: &Node) -> Option<PlanId> {
+    if node.database.healthy {
+        return None;
+    }
+    let plans = state.plans.values().rev();
+    let mut own = plans.filter_map(|plan| Some((plan, plan.nodes.get(&node.name)?)));
+    let (plan, progress) = own.find(|(_, progress)| progress.permitted)?;
+    let unfinished = plan
+        .restores(&node.name)
+        .filter(|_| progress.status != Status::Updated && !progress.has_served);
+    unfinished.and(plan.takes_back)
+}

@@ -1,0 +1,31 @@
+//! A host reboots between its swap and its start, and whoever keeps the database starts what is installed.
+
+use aegis_updates::plans::plan::Status;
+
+use super::{PLAN_MS, begun, ends, story};
+use crate::setting::plain;
+use crate::world::World;
+
+/// Found by seed 9469: in a hard fork it ran beside the old release. Its neighbour: it changed data that were not copied yet.
+#[test]
+fn a_release_does_not_start_before_its_turn() {
+    for hard_fork in [true, false] {
+        let mut setting = plain(3);
+        setting.strategy.hard_fork = hard_fork;
+        setting.asked[0].back_up_data = !hard_fork;
+        let new = Some(setting.asked[0].sha256);
+        let mut world = begun(1, setting);
+        let swapped = |world: &World| {
+            let mut members = world.members.iter();
+            members
+                .find(|member| member.host.installed == new)
+                .map(|member| member.id)
+        };
+        assert!(world.run_until(PLAN_MS, |world| swapped(world).is_some()));
+        let id = swapped(&world).unwrap();
+        world.power_off(id, world.now + 1);
+        assert!(world.run_until(PLAN_MS, |world| world.member(id).has_power()));
+        assert!(world.member(id).host.process.is_none(), "{}", story(&world));
+        ends(&mut world, &Status::Completed);
+    }
+}
