@@ -18,6 +18,11 @@ pub trait Application: Send + Sync + 'static {
     /// the proposer only after that batch was written.
     fn apply(&mut self, entry: &EntryContext, payload: &[u8]) -> Applied;
 
+    /// Rows that `apply` held back because the next entry may change them again. Asked before each batch is written.
+    fn take_rows(&mut self) -> Vec<Row> {
+        Vec::new()
+    }
+
     /// Replaces the whole state by the rows of the `Application` column, in key order.
     ///
     /// Called once when the store opens (with no rows on a new store) and before each image is installed. Rows that

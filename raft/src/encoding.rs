@@ -10,9 +10,14 @@ use serde::de::DeserializeOwned;
 /// stack that overflows takes the whole process with it.
 const NESTING_MAX: usize = 64;
 
+/// A buffer that grows from nothing is copied six times on its way there.
+const USUAL_BYTES: usize = 1_000;
+
 /// Encodes with field names.
 pub(crate) fn encode<T: Serialize>(value: &T) -> io::Result<Vec<u8>> {
-    rmp_serde::to_vec_named(value).map_err(io::Error::other)
+    let mut bytes = Vec::with_capacity(USUAL_BYTES);
+    rmp_serde::encode::write_named(&mut bytes, value).map_err(io::Error::other)?;
+    Ok(bytes)
 }
 
 /// Decodes what [`encode`] wrote; `what` names the record in the error.

@@ -198,17 +198,7 @@ impl Application for Machine {
             }
         };
         self.look(state, entry.index);
-        let changed = image::changed(state).unwrap_or_else(|error| {
-            self.fatal.trip(error);
-            Vec::new()
-        });
-        let application = |(key, value)| Row {
-            column: Column::Application,
-            key,
-            value,
-        };
-        let mut rows: Vec<Row> = changed.into_iter().map(application).collect();
-        rows.extend(facts.iter().map(journal_row));
+        let rows = facts.iter().map(journal_row).collect();
         let first = state.head.journal.pruned + 1;
         let journal_from = (first > pruned + 1).then(|| Record::key(first, 0));
         // Before the state can be seen: whoever finds a plan ended there looks for the records of its end.
@@ -220,6 +210,28 @@ impl Application for Machine {
             rows,
             journal_from,
         }
+    }
+
+    fn take_rows(&mut self) -> Vec<Row> {
+        if self.fatal.reason().is_some() {
+            return Vec::new();
+        }
+        let mut published = self
+            .published
+            .state
+            .write()
+            .unwrap_or_else(PoisonError::into_inner);
+        let state = Arc::make_mut(&mut published);
+        let changed = image::changed(state).unwrap_or_else(|error| {
+            self.fatal.trip(error);
+            Vec::new()
+        });
+        let application = |(key, value)| Row {
+            column: Column::Application,
+            key,
+            value,
+        };
+        changed.into_iter().map(application).collect()
     }
 
     fn restore(&mut self, rows: &mut dyn Iterator<Item = StoredRow>) -> Result<(), RestoreError> {
@@ -359,6 +371,7 @@ mod tests {
         let tick = submission(Command::Tick(Tick { previous_ms: 1 }));
         let tick = encode_submission(&tick).unwrap();
         assert_eq!(machine.apply(&entry(8), &tick), Applied::default());
+        assert_eq!(machine.take_rows(), []);
         assert_eq!(published.newest().index, 0);
     }
 

@@ -1,6 +1,7 @@
 //! A fact with its place, times, actor and reason, chained to the one before it.
 
 use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
 
 use super::fact::Fact;
 use crate::base::digest::Digest;
@@ -45,10 +46,21 @@ impl<F: Serialize> Record<F> {
             fact,
             chain: _,
         } = self;
-        let body = serde_json::json!([index, ordinal, term, run_ms, wall_ms, actor, reason, fact]);
-        let mut bytes = previous.as_bytes().to_vec();
-        bytes.extend_from_slice(body.to_string().as_bytes());
-        Digest::of(&bytes)
+        // As a value, whose fields are sorted: a program that does not know this kind of fact gets the same bytes.
+        let body = (
+            index,
+            ordinal,
+            term,
+            run_ms,
+            wall_ms,
+            actor,
+            reason,
+            serde_json::json!(fact),
+        );
+        let mut hasher = Sha256::new_with_prefix(previous.as_bytes());
+        // Neither numbers, texts and values nor a hasher can fail.
+        let _ = serde_json::to_writer(&mut hasher, &body);
+        Digest::from_bytes(hasher.finalize().into())
     }
 }
 

@@ -6,15 +6,19 @@ use std::io::{Read, Seek, SeekFrom};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
+use futures_util::stream::{BoxStream, Stream};
 use http::{Method, Request, StatusCode};
 use hyper::body::Bytes;
 use openraft::errors::{
     NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable,
 };
-use openraft::network::{RPCOption, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
+use openraft::network::{
+    RPCOption, RPCTypes, RaftNetworkFactory, RaftNetworkV2, stream_append_sequential,
+};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
+    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::storage::Snapshot;
 use openraft::vote::RaftLeaderId;
@@ -28,6 +32,7 @@ use super::contact::Contacts;
 use super::dialer::{CallError, Dialer};
 use super::faults::Kind;
 use super::matched::Matched;
+use super::piggyback::piggybacked;
 use super::quiet::Quiet;
 use super::wire::{self, AppendAnswer, InstallAnswer, Received};
 use crate::application::Node;
@@ -38,6 +43,8 @@ use crate::types::{Covered, Elected, Types, Vote};
 
 /// One request of an image transfer: small enough to hold in memory, large enough to fill a link.
 const CHUNK: usize = 1 << 20;
+
+type Answers<'s> = BoxStream<'s, Result<StreamAppendResult<Types>, RPCError<Types>>>;
 
 /// Makes the links; it owns nothing but the shared connections.
 #[derive(Clone)]
@@ -123,6 +130,17 @@ impl RaftNetworkV2<Types> for Link {
             .await?;
         self.weigh(&asked, &answer)?;
         Ok(answer.into())
+    }
+
+    fn stream_append<'s, S>(
+        &'s mut self,
+        requests: S,
+        option: RPCOption,
+    ) -> BoxFuture<'s, Result<Answers<'s>, RPCError<Types>>>
+    where
+        S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
+    {
+        stream_append_sequential(self, Box::pin(piggybacked(requests)), option)
     }
 
     async fn vote(

@@ -13,6 +13,7 @@ mod heard;
 mod lateness;
 mod matched;
 mod peer;
+mod piggyback;
 mod quiet;
 mod routes;
 mod server;

@@ -4,7 +4,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -16,6 +16,7 @@ use super::image::Pointer;
 use super::log::Newest;
 use super::reports::Reports;
 use super::state::AppliedRow;
+use super::tail::Tail;
 use super::wal::Wal;
 use super::{Appended, Identity};
 use crate::encoding::decode;
@@ -30,6 +31,7 @@ pub(crate) struct Disk {
     pub(super) identity: Identity,
     pub(super) images: PathBuf,
     pub(super) ends: Mutex<Ends>,
+    tail: Mutex<Tail>,
     pub(super) vote: Mutex<Option<Vote>>,
     /// The image that a member too far behind would get.
     pub(super) image: Mutex<Option<Pointer>>,
@@ -83,6 +85,7 @@ impl Disk {
             identity,
             images: images.to_owned(),
             ends: Mutex::new(Ends { purged, last }),
+            tail: Mutex::default(),
             vote: Mutex::new(vote),
             image: Mutex::new(image),
             log_bytes: AtomicU64::new(0),
@@ -97,6 +100,10 @@ impl Disk {
     pub(super) fn last_log_id(&self) -> Option<LogId> {
         let ends = *self.ends.lock().unwrap_or_else(PoisonError::into_inner);
         ends.last.or(ends.purged)
+    }
+
+    pub(super) fn tail(&self) -> MutexGuard<'_, Tail> {
+        self.tail.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn appended(&self) -> Newest {

@@ -93,14 +93,17 @@ impl RaftLogStorage<Types> for LogStore {
         let mut last = None;
         let mut newest = self.0.appended();
         let now = newest.no_older(self.0.appending());
+        let mut written = Vec::new();
         for entry in entries {
-            let record = Record::from(entry);
+            let record = Record::from(entry.clone());
+            let stored = encode(&record)?;
+            written.push((entry, stored.len()));
             newest.note(&record, &now);
             last = Some(LogId::from(record.at));
             batch.put_cf(
                 self.0.database.column(LOG)?,
                 index_key(record.at.index),
-                encode(&record)?,
+                stored,
             );
         }
         if let Some(last) = last {
@@ -109,6 +112,9 @@ impl RaftLogStorage<Types> for LogStore {
             fail_point("log.append.before");
             self.0.database.write(batch)?;
             fail_point("log.append.written");
+            for (entry, bytes) in written {
+                self.0.tail().push(entry, bytes);
+            }
             self.0.log_bytes.fetch_add(bytes, Ordering::Relaxed);
             self.0
                 .ends
@@ -133,6 +139,7 @@ impl RaftLogStorage<Types> for LogStore {
         let mut newest = self.0.appended();
         newest.forget_after(last.index());
         newest.put(&self.0.database, &mut batch)?;
+        self.0.tail().clear();
         fail_point("log.truncate.before");
         self.0.database.write(batch)?;
         fail_point("log.truncate.written");
@@ -154,6 +161,7 @@ impl RaftLogStorage<Types> for LogStore {
         self.0
             .database
             .put_meta(&mut batch, key::PURGED, &Position::from(upto))?;
+        self.0.tail().clear();
         fail_point("log.purge.before");
         self.0.database.write(batch)?;
         fail_point("log.purge.written");
@@ -198,6 +206,9 @@ impl LogStore {
         };
         if start >= end {
             return Ok(Vec::new());
+        }
+        if let Some(entries) = self.0.tail().get(start..end) {
+            return Ok(entries);
         }
         let mut entries = Vec::new();
         let mut bytes = 0;

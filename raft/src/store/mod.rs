@@ -14,6 +14,7 @@ mod reports;
 mod state;
 #[cfg(test)]
 mod suite;
+mod tail;
 mod wal;
 
 use serde::{Deserialize, Serialize};

@@ -14,7 +14,7 @@ use super::columns::{JOURNAL, STATE, key};
 use super::disk::Disk;
 use super::image::{Builder, ImageFile, install, state_rows};
 use crate::application::{
-    Application, Applied, Column, EntryContext, EntryKind, Node, RestoreError, StoredRow,
+    Application, Applied, Column, EntryContext, EntryKind, Node, RestoreError, Row, StoredRow,
 };
 use crate::fail_point::fail_point;
 use crate::platform::off_runtime;
@@ -132,6 +132,11 @@ impl StateMachine {
             let column = self.disk.database.column(JOURNAL)?;
             batch.delete_range_cf(column, &[] as &[u8], &first);
         }
+        self.put(rows, batch)?;
+        Ok(reply)
+    }
+
+    fn put(&self, rows: Vec<Row>, batch: &mut WriteBatch) -> io::Result<()> {
         for row in rows {
             let column = self.disk.database.column(match row.column {
                 Column::Application => STATE,
@@ -142,15 +147,21 @@ impl StateMachine {
                 None => batch.delete_cf(column, row.key),
             }
         }
-        Ok(reply)
+        Ok(())
     }
 
     /// Writes what the entries changed, then answers who proposed them.
     fn commit(
-        &self,
+        &mut self,
         mut batch: WriteBatch,
         replies: &mut Vec<(ApplyResponder<Types>, Vec<u8>)>,
     ) -> io::Result<()> {
+        let rows = catch_unwind(AssertUnwindSafe(|| self.application.take_rows()));
+        let rows = rows.map_err(|_| {
+            self.disk
+                .damaged("writing the state down panicked".to_owned())
+        })?;
+        self.put(rows, &mut batch)?;
         self.disk
             .database
             .put_meta(&mut batch, key::APPLIED, &self.applied)?;

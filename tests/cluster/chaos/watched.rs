@@ -15,7 +15,7 @@ use aegis_updates::machine::image;
 use aegis_updates::machine::state::State;
 use aegis_updates::plans::strategy::Strategy;
 use aegis_updates_raft::application::{
-    Application, Applied, Column, EntryContext, RestoreError, StoredRow,
+    Application, Applied, Column, EntryContext, RestoreError, Row, StoredRow,
 };
 use aegis_updates_testbed::rules::standing::Standing;
 use aegis_updates_testbed::rules::{self, ended, i08, i14};
@@ -67,6 +67,10 @@ impl Application for Watched {
         let state = self.published.state();
         self.watch.applied(self.me, entry.index, &state, &facts);
         applied
+    }
+
+    fn take_rows(&mut self) -> Vec<Row> {
+        self.inner.take_rows()
     }
 
     fn restore(&mut self, rows: &mut dyn Iterator<Item = StoredRow>) -> Result<(), RestoreError> {

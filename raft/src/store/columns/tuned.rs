@@ -7,8 +7,8 @@ use rocksdb::{
 };
 
 /// Of all columns, in bytes. Little is stored here, and the memory of the host is for the database that is updated.
-const WRITE_BUFFERS: usize = 2 << 20;
-const COLUMN_WRITE_BUFFER: usize = 1 << 20;
+const WRITE_BUFFERS: usize = 4 << 20;
+const COLUMN_WRITE_BUFFER: usize = 2 << 20;
 const BLOCK_CACHE: usize = 1 << 20;
 const WAL_MAX: u64 = 4 << 20;
 /// RocksDB's own text log, which would otherwise grow for ever.
@@ -41,7 +41,8 @@ pub(super) fn open(path: &Path, create: bool) -> Result<DB, rocksdb::Error> {
         blocks.set_block_cache(&cache);
         let mut options = Options::default();
         options.set_write_buffer_size(COLUMN_WRITE_BUFFER);
-        options.set_max_write_buffer_number(2);
+        // With two, every write waits whenever one fills before the other is on disk. Their sum is bounded above.
+        options.set_max_write_buffer_number(4);
         options.set_block_based_table_factory(&blocks);
         ColumnFamilyDescriptor::new(name, options)
     });
