@@ -9,11 +9,22 @@ use crate::step::{Failure, run, say, shown};
 
 pub fn verb(arguments: &[String]) -> Result<(), Failure> {
     let ready = setup::ready()?;
+    // Who has built the tests has all of it already.
+    let (profile, directory) = match ready
+        .target_directory()
+        .join("debug/aegis-updates")
+        .exists()
+    {
+        true => ("dev", "debug"),
+        false => ("demo", "demo"),
+    };
     run(ready
         .cargo()
-        .args(["build", "--workspace", "--bins", "--examples"])
+        .args(["build", "--workspace", "--profile", profile])
+        .args(["--bin", "aegis-updates", "--bin", "aegis-updates-demo"])
+        .args(["--example", "reference-node"])
         .args(FEATURES))?;
-    let built = ready.target_directory().join("debug");
+    let built = ready.target_directory().join(directory);
     let mut demo = Command::new(built.join("aegis-updates-demo"));
     demo.arg("--updater")
         .arg(built.join("aegis-updates"))

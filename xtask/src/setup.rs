@@ -11,7 +11,7 @@ use crate::source::Metadata;
 use crate::step::{Failure, cargo, say};
 use crate::{packages, pm2, python, rocksdb};
 
-/// Every build of ours, tests and demo alike, uses profile dev, the whole workspace and this
+/// Every build of ours, tests and demo alike, uses the whole workspace and this
 /// feature: cargo unifies the features of what it builds together, so a command that leaves one
 /// out would compile half of the dependencies a second time.
 pub const FEATURES: [&str; 2] = ["--features", "aegis-updates/testing"];
