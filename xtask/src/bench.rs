@@ -117,6 +117,10 @@ fn beside_etcd(tests: &Tests) -> Result<Vec<Row>, Failure> {
     drop(etcd);
     let (kills, seconds) = (KILLS.to_string(), IDLE_S.to_string());
     let killed = tests.of_daemons("measure::failover::failover", ("N", &kills))?;
+    say(format!(
+        "after {} of {KILLS} kills the gate `members` allowed no progress; P2 is of the others",
+        value(&killed, "gated")?
+    ));
     let handed = tests.of_daemons("measure::leadership::handoff", ("N", &kills))?;
     let idle = tests.of_daemons("measure::idle::idle", ("SECONDS", &seconds))?;
     let most = |name| {

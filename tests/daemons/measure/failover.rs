@@ -22,8 +22,7 @@ use crate::callers::principals;
 use crate::stage::{self, PATIENCE};
 use crate::support::wait::wait_for;
 
-/// A failover that took longer, or was none, is told of with what came next. One of 30 s that ends in `returned` is no
-/// election: the node had just asked for a permit, and gets none while one of three daemons is dead.
+/// A failover that took longer, or was none, is told of with what came next.
 const SLOW_MS: u64 = 5_000;
 /// A principal may ask 50 times a second.
 const LAP: Duration = Duration::from_millis(25);
@@ -37,12 +36,13 @@ async fn failover() {
     let principals = principals(&cluster.api).await;
     let pressure = Pressure::start(cluster.directory());
     let writers = Writers::start(&principals, &cluster.api.members);
-    let (mut took_ms, mut late) = (Vec::new(), 0);
+    let (mut took_ms, mut late, mut gated) = (Vec::new(), 0, 0);
     for turn in 0..count {
         let step = Step::OF_ROLL[(turn % Step::OF_ROLL.len() as u64) as usize];
         match once(&mut cluster, turn, step, frozen).await {
-            Some(ms) => took_ms.push(ms),
-            None => late += 1,
+            Next::After { ms } => took_ms.push(ms),
+            Next::Over => late += 1,
+            Next::Gated => gated += 1,
         }
     }
     let (outcome, rate) = writers.finish().await;
@@ -50,7 +50,7 @@ async fn failover() {
     took_ms.sort_unstable();
     let how = if frozen { "frozen" } else { "killed" };
     println!(
-        "measure failover ({how}): n={} late={late} median_ms={} p90_ms={} p99_ms={} max_ms={} writes={} rate={rate:.0}/s syncs={}",
+        "measure failover ({how}): n={} late={late} gated={gated} median_ms={} p90_ms={} p99_ms={} max_ms={} writes={} rate={rate:.0}/s syncs={}",
         took_ms.len(),
         at_share(&took_ms, 0.5),
         at_share(&took_ms, 0.9),
@@ -61,8 +61,19 @@ async fn failover() {
     );
 }
 
-/// One plan for one follower; `None`: it was over before the leader was.
-async fn once(cluster: &mut Cluster, turn: u64, step: Step, frozen: bool) -> Option<u64> {
+/// The plan's next entry.
+enum Next {
+    After {
+        ms: u64,
+    },
+    /// The plan was over before the leader was.
+    Over,
+    /// The new leader refused the node its permit, as it must while one of three daemons is dead: there was no progress to time.
+    Gated,
+}
+
+/// One plan for one follower.
+async fn once(cluster: &mut Cluster, turn: u64, step: Step, frozen: bool) -> Next {
     let clock = cluster.tools.clock;
     let leader = wait_for(PATIENCE, "somebody leads", async || {
         cluster.leader().await.ok()
@@ -95,7 +106,12 @@ async fn once(cluster: &mut Cluster, turn: u64, step: Step, frozen: bool) -> Opt
     cluster.answers(&leader).await.unwrap();
     let end = first(&mut journal, ended).await;
     assert!(end.is_some(), "{plan} did not end");
-    took
+    match next.map(|record| record.fact) {
+        Some(Fact::Answered {
+            detail: Some(why), ..
+        }) if why.contains("voting daemons would go on") => Next::Gated,
+        _ => took.map_or(Next::Over, |ms| Next::After { ms }),
+    }
 }
 
 async fn begin(cluster: &Cluster, turn: u64, leader: &str, node: &str) -> (PlanId, Journal, u64) {
