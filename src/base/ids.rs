@@ -1,7 +1,9 @@
 //! Names and numbers of things. A name is checked once, when it is made.
 
+use std::cmp::Ordering;
 use std::fmt;
 use std::str::FromStr;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -10,8 +12,8 @@ use super::limits::NAME_LENGTH_MAX;
 use super::text::{described_as_text, serde_as_text};
 
 /// The name of a database node (and of its host's member): `[a-z0-9][a-z0-9-]{0,62}`.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct NodeName(String);
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub struct NodeName(Arc<str>);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MalformedName(pub String);
@@ -46,6 +48,22 @@ impl NodeName {
     }
 }
 
+/// By their text. Copies share it, and walks through two tables mostly compare a name with its copy.
+impl Ord for NodeName {
+    fn cmp(&self, other: &Self) -> Ordering {
+        match Arc::ptr_eq(&self.0, &other.0) {
+            true => Ordering::Equal,
+            false => self.0.cmp(&other.0),
+        }
+    }
+}
+
+impl PartialOrd for NodeName {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
 impl FromStr for NodeName {
     type Err = MalformedName;
 
@@ -56,7 +74,7 @@ impl FromStr for NodeName {
             && bytes.first().is_some_and(plain)
             && bytes.iter().all(|byte| plain(byte) || *byte == b'-');
         if well_formed {
-            Ok(Self(text.to_owned()))
+            Ok(Self(text.into()))
         } else {
             Err(MalformedName(text.chars().take(80).collect()))
         }

@@ -84,21 +84,14 @@ impl<K: Ord, V> Map<K, V> {
         self.find(key).is_ok()
     }
 
-    /// The rows that both have, in order: one walk through both, in place of a search for each key.
+    /// The rows that both have, in order.
     pub fn join<'a, W>(
         &'a self,
         other: &'a Map<K, W>,
     ) -> impl Iterator<Item = (&'a K, &'a V, &'a W)> {
-        let mut others = other.iter().peekable();
-        self.iter().filter_map(move |(key, value)| {
-            loop {
-                match others.peek()?.0.cmp(key) {
-                    Ordering::Less => drop(others.next()),
-                    Ordering::Equal => return Some((key, value, others.next()?.1)),
-                    Ordering::Greater => return None,
-                }
-            }
-        })
+        let mut other = in_order(other);
+        self.iter()
+            .filter_map(move |(key, value)| Some((key, value, other(key)?)))
     }
 
     /// Group and place of the row, or where it would have to be.
@@ -183,6 +176,20 @@ impl<K: Ord + Clone, V: Clone> Map<K, V> {
             groups.remove(group);
         }
         Some(Arc::unwrap_or_clone(row).1)
+    }
+}
+
+/// Finds rows for keys that are asked in rising order: one walk through `rows`, in place of a search for each.
+pub fn in_order<'a, K: Ord + 'a, V>(
+    rows: impl IntoIterator<Item = (&'a K, V)>,
+) -> impl FnMut(&K) -> Option<V> {
+    let mut rows = rows.into_iter().peekable();
+    move |key| loop {
+        match rows.peek()?.0.cmp(key) {
+            Ordering::Less => drop(rows.next()),
+            Ordering::Equal => return Some(rows.next()?.1),
+            Ordering::Greater => return None,
+        }
     }
 }
 

@@ -202,6 +202,14 @@ pub fn receipt(plan: &Plan, summary: Option<&Summary>) -> Vec<String> {
         PlanStatus::RolledBack => format!("Taken back{took}, to {versions}{why}"),
         PlanStatus::Failed => format!("{id} ended{took}{why}"),
         PlanStatus::Cancelled => format!("{id} was cancelled{took}{why}"),
+        // The screen below says why.
+        PlanStatus::Paused
+            if summary
+                .zip(plan.detail.as_ref())
+                .is_some_and(|(summary, why)| summary.headline.contains(why)) =>
+        {
+            format!("{id} is paused.")
+        }
         PlanStatus::Paused => format!("{id} is paused{why}"),
         status => format!("{id} is {status:?}{why}"),
     };

@@ -5,9 +5,10 @@ mod clocks;
 mod supported;
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use crate::base::shared::in_order;
 use aegis_updates_raft::view::{ConsensusView, Replication, Role};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -43,7 +44,7 @@ struct Listening {
 
 #[derive(Default)]
 struct Known {
-    newest: Option<(Instant, Sample)>,
+    newest: Option<(Instant, Arc<Sample>)>,
     /// Came with the newest sample.
     supports: Option<version::Supported>,
     /// As well.
@@ -84,7 +85,7 @@ impl Evidence {
             false => known.unhealthy_since.or(Some(now)),
         };
         (known.probed, known.served) = (None, None);
-        known.newest = Some((now, sample));
+        known.newest = Some((now, Arc::new(sample)));
         known.supports = supports;
         drop(listening);
         self.arrived.notify_one();
@@ -145,7 +146,8 @@ impl Evidence {
             false => BTreeMap::new(),
             true => {
                 let listening = listening_to(&mut listening, consensus.term, now);
-                let view = |name: &NodeName| (name.clone(), listening.host(name, now));
+                let mut known = in_order(&listening.hosts);
+                let view = |name: &NodeName| (name.clone(), listening.host(known(name), now));
                 state.nodes.keys().map(view).collect()
             }
         };
@@ -198,10 +200,10 @@ fn listening_to(listening: &mut Option<Listening>, term: u64, now: Instant) -> &
 }
 
 impl Listening {
-    fn host(&self, name: &NodeName, now: Instant) -> Host {
+    fn host(&self, known: Option<&Known>, now: Instant) -> Host {
         let since = |at: Instant| now.saturating_duration_since(at);
         let nothing = Known::default();
-        let known = self.hosts.get(name).unwrap_or(&nothing);
+        let known = known.unwrap_or(&nothing);
         let young = HEALTH_AGE_MAX.as_duration();
         let heard = match &known.newest {
             None => Heard::Unknown,
@@ -288,7 +290,8 @@ mod tests {
 
     fn host(evidence: &Evidence, term: u64, at: Instant) -> Host {
         let mut listening = evidence.lock();
-        listening_to(&mut listening, term, at).host(&"a".parse().unwrap(), at)
+        let listening = listening_to(&mut listening, term, at);
+        listening.host(listening.hosts.values().next(), at)
     }
 
     #[test]

@@ -26,6 +26,7 @@ const LAP_MAX: Duration = Duration::from_millis(200);
 const LAP_IDLE: Duration = Duration::from_secs(1);
 /// A burst of samples and entries is looked at once.
 const LAP_MIN: Duration = Duration::from_millis(10);
+const REST_PER_LOOK: u32 = 10;
 /// openraft cannot abort a handoff; its gap is over within a few elections.
 pub const HANDOFF_TIMEOUT: Duration = Duration::from_secs(5);
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
@@ -48,16 +49,23 @@ pub async fn run(replica: Replica, evidence: Arc<Evidence>, mut stop: watch::Rec
             () = evidence.arrival() => {}
             () = sleep(lap_max) => {}
         }
-        loop {
+        let last_lap = loop {
+            let began = Instant::now();
             let more = tokio::select! {
                 _ = stop.changed() => return,
                 more = lap(&replica, &evidence) => more,
             };
             if !more {
-                break;
+                break began.elapsed();
             }
-        }
-        sleep(LAP_MIN).await;
+        };
+        // A plan does not wait for the rest after a look that cost nearly nothing.
+        sleep(if deciding {
+            LAP_MIN.min(last_lap * REST_PER_LOOK)
+        } else {
+            LAP_MIN
+        })
+        .await;
     }
 }
 

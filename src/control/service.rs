@@ -259,7 +259,7 @@ impl From<Host> for HostView {
         Self {
             reachable: sample.is_some(),
             age_ms,
-            sample,
+            sample: sample.map(Arc::unwrap_or_clone),
             unhealthy_for_ms: host.unhealthy_for.map(|age| age.0),
             silent_for_ms: Some(host.silent_for.0),
             probed: host.probed,

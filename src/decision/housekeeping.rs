@@ -3,6 +3,7 @@
 use crate::base::duration::{Millis, told};
 use crate::base::failure::Class;
 use crate::base::limits::{ISOLATED_AFTER, PERMIT_WAIT, RECONNECT_GRACE};
+use crate::base::shared::in_order;
 use crate::decision::quorum;
 use crate::fleet::intent::Goal;
 use crate::fleet::node::Node;
@@ -64,10 +65,11 @@ pub fn due(state: &State, view: &ClusterView, plan: &Plan) -> Option<Command> {
     {
         return Some(lost);
     }
+    let mut host = in_order(&view.hosts);
     plan.nodes
         .join(&state.nodes)
         .find_map(|(name, progress, node)| {
-            let host = view.hosts.get(name)?;
+            let host = host(name)?;
             if progress.is_drained() {
                 // Its host may be off, and its database down: that is what it is for, until its time is over.
                 let is_over = plan
@@ -164,8 +166,9 @@ fn is_late(
 /// It is told once when a host of a live plan is lost, and once when it is back.
 pub fn cut_off(state: &State, view: &ClusterView) -> Option<Command> {
     state.live_plans().find_map(|plan| {
+        let mut host = in_order(&view.hosts);
         plan.nodes.iter().find_map(|(node, progress)| {
-            let host = view.hosts.get(node)?;
+            let host = host(node)?;
             let is_heard = host.fresh().is_some();
             let is_lost = !is_heard && host.silent_for > ISOLATED_AFTER;
             let is_noted = progress.cut_off_since_run_ms.is_some();

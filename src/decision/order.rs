@@ -2,6 +2,7 @@
 //! anew at every look, since leadership moves.
 
 use crate::base::ids::NodeName;
+use crate::base::shared::in_order;
 use crate::fleet::node::Node;
 use crate::fleet::view::ClusterView;
 use crate::machine::state::State;
@@ -19,20 +20,27 @@ pub fn forward<'a>(
         .iter()
         .filter_map(|name| state.nodes.get(*name))
         .collect();
-    nodes.sort_by_cached_key(|node| {
-        let zone = match order {
-            Order::Zone => node.zone.clone(),
-            Order::Name => None,
-        };
-        // Within its wave only: the next wave waits for the whole one, the leader's node included.
-        (
-            !is_sick(view, node),
-            zone,
-            leads(view, node),
-            node.name.clone(),
-        )
-    });
+    nodes.sort_by_cached_key(|node| rank(view, order, node, is_sick(view, node)));
     nodes
+}
+
+/// The first of [`forward`], of nodes that come in the order of their names.
+pub fn first<'a>(
+    view: &ClusterView,
+    order: Order,
+    nodes: impl Iterator<Item = &'a Node>,
+) -> Option<&'a Node> {
+    let mut host = in_order(&view.hosts);
+    nodes.min_by_key(|node| {
+        let health = host(&node.name).and_then(|host| host.fresh_health());
+        rank(view, order, node, health == Some(false))
+    })
+}
+
+fn rank<'a>(view: &ClusterView, order: Order, node: &'a Node, is_sick: bool) -> impl Ord + use<'a> {
+    let zone = node.zone.as_ref().filter(|_| order == Order::Zone);
+    // Within its wave only: the next wave waits for the whole one, the leader's node included.
+    (!is_sick, zone, leads(view, node), &node.name)
 }
 
 /// The nodes in the order of a rollback: unhealthy, then most recently changed, the leader's last.

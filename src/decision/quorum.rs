@@ -3,6 +3,7 @@
 use crate::base::duration::Millis;
 use crate::base::ids::NodeName;
 use crate::base::numbers::majority;
+use crate::base::shared::in_order;
 use crate::base::text::few;
 use crate::fleet::view::{ClusterView, Host};
 use crate::machine::commands::{Command, LoseQuorum};
@@ -49,10 +50,11 @@ fn losses_needed(state: &State, plan: &Plan) -> usize {
 
 /// The databases known not to serve, the longest lost first.
 fn lost(state: &State, view: &ClusterView) -> Vec<(NodeName, Millis)> {
+    let mut host = in_order(&view.hosts);
     let mut lost: Vec<(NodeName, Millis)> = state
         .nodes
         .keys()
-        .filter_map(|name| Some((name.clone(), lost_since(view.hosts.get(name)?)?)))
+        .filter_map(|name| Some((name.clone(), lost_since(host(name)?)?)))
         .collect();
     lost.sort_by(|(a, since_a), (b, since_b)| since_b.cmp(since_a).then_with(|| a.cmp(b)));
     lost

@@ -86,16 +86,11 @@ pub fn is_stale(state: &State, view: &ClusterView, node: &Node) -> bool {
 }
 
 fn grant_next(state: &State, view: &ClusterView, plan: &Plan, mut waits: Vec<Wait>) -> Decision {
-    let staged: Vec<_> = plan
+    let staged = plan
         .nodes
-        .iter()
-        .filter(|(_, node)| node.status == Status::Staged)
-        .map(|(name, _)| name)
-        .collect();
-    let Some(node) = order::forward(state, view, plan.strategy.order, &staged)
-        .first()
-        .copied()
-    else {
+        .join(&state.nodes)
+        .filter_map(|(_, progress, node)| (progress.status == Status::Staged).then_some(node));
+    let Some(node) = order::first(view, plan.strategy.order, staged) else {
         return Decision::wait(waits);
     };
     let (purpose, blocked) = gates_of(state, view, plan, node);

@@ -1,6 +1,7 @@
 //! What consensus and the health samples say now. Never replicated, never trusted when old.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -49,10 +50,6 @@ pub struct Remarks {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[expect(
-    clippy::large_enum_variant,
-    reason = "nearly all hosts are heard lately"
-)]
 pub enum Heard {
     /// Not heard since this leader began to listen: unsafe, but no failure.
     #[default]
@@ -63,7 +60,7 @@ pub enum Heard {
     },
     Lately {
         age: Millis,
-        sample: Sample,
+        sample: Arc<Sample>,
     },
 }
 

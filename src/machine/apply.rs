@@ -1,6 +1,6 @@
 //! `apply`: the clock, the term, the request key, then dispatch. What a command does is in `commands`.
 
-use super::commands::{Apply, Class, Command};
+use super::commands::{Apply, Class, Command, Who};
 use super::edges::move_plan;
 use super::quorum_loss::judge_gap;
 use super::refusal::Refusal;
@@ -79,7 +79,13 @@ pub fn apply(state: &mut State, position: Position, submission: &Submission) -> 
         .and_then(|()| admit(state, reason.as_deref(), command))
         .and_then(|()| command.apply(state, &mut context));
     match &result {
-        Ok(_) => settle(state, &mut context),
+        Ok(_) => {
+            let host = match command.who() {
+                Who::Host(node) => Some(node),
+                _ => None,
+            };
+            settle(state, &mut context, host);
+        }
         Err(Refusal::Internal { detail }) => alarm(state, &mut context, detail),
         Err(_) => {}
     }
@@ -183,6 +189,9 @@ fn alarm(state: &mut State, context: &mut Context<'_>, detail: &str) {
 }
 
 fn record(state: &mut State, context: Context<'_>) -> Vec<Record> {
+    if context.facts.is_empty() {
+        return Vec::new();
+    }
     let mut records = Vec::with_capacity(context.facts.len());
     let actor = state.name_of(context.actor);
     for (ordinal, fact) in (0u32..).zip(context.facts) {

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use crate::base::ids::{MemberId, NodeName};
+use crate::base::shared::in_order;
 use crate::base::text::few;
 use crate::fleet::intent::Evidence;
 use crate::fleet::node::Node;
@@ -34,6 +35,11 @@ impl<'a> Seen<'a> {
     /// `None`: it was not heard, or too long ago.
     pub fn healthy(&self, node: &NodeName) -> Option<bool> {
         self.0.get(node).copied()
+    }
+
+    /// As `healthy`, for nodes that are asked in the order of their names.
+    fn in_order(&self) -> impl FnMut(&NodeName) -> Option<bool> {
+        in_order(self.0.iter().map(|(name, healthy)| (*name, *healthy)))
     }
 
     pub fn is_sick(&self, node: &NodeName) -> bool {
@@ -161,7 +167,8 @@ pub fn databases(
     candidate: &Node,
 ) -> Result<(), BlockedGate> {
     let others = state.slots_free_nodes(&candidate.name);
-    let healthy = others.filter(|node| seen.healthy(&node.name) == Some(true));
+    let mut health = seen.in_order();
+    let healthy = others.filter(|node| health(&node.name) == Some(true));
     let (counted, needed) = (healthy.count(), databases_needed(state, plan));
     if counted >= needed {
         return Ok(());
@@ -185,12 +192,13 @@ fn outsiders(
     candidate: &Node,
 ) -> Result<(), BlockedGate> {
     let sick = seen.is_sick(&candidate.name);
+    let mut health = seen.in_order();
     for node in state.slots_free_nodes(&candidate.name) {
-        let status = plan.nodes.get(&node.name).map(|node| &node.status);
-        match seen.healthy(&node.name) {
+        let status = || plan.nodes.get(&node.name).map(|node| &node.status);
+        match health(&node.name) {
             Some(true) => {}
-            _ if matches!(status, Some(Status::Skipped { .. })) => {}
-            Some(false) if sick && status.is_some() => {}
+            _ if matches!(status(), Some(Status::Skipped { .. })) => {}
+            Some(false) if sick && status().is_some() => {}
             Some(false) => {
                 let detail = format!("{} is unhealthy", node.name);
                 return Err(BlockedGate::new(Gate::Outsiders, detail));

@@ -1,6 +1,11 @@
 //! What follows from the state by itself after every command: a failed node turns or stops its plan, a
 //! plan with nothing left to do ends. Level-triggered: it looks at what is, not at what just happened.
 
+mod ending;
+
+pub use ending::needs_back;
+use ending::{end, in_hand};
+
 use super::apply::Context;
 use super::edges::{fail, move_node, move_plan, turn_by_itself};
 use super::preconditions;
@@ -15,29 +20,32 @@ use crate::base::text::few;
 use crate::fleet::node::Node;
 use crate::plans::plan::{Canary, Plan, Scope, Status, Turn};
 use crate::plans::progress::{self, Progress};
-use crate::plans::spec::Kind;
 use crate::plans::strategy::OnNodeFailure;
 
-pub fn settle(state: &mut State, context: &mut Context<'_>) {
+type Step<'a> = &'a dyn Fn(&mut State, &mut Context<'_>, &Plan) -> Result<(), Refusal>;
+
+/// `host`: the entry is this host's, and so says nothing new of any other database.
+pub fn settle(state: &mut State, context: &mut Context<'_>, host: Option<&NodeName>) {
     for id in state.live_plan_ids() {
-        settle_plan(state, context, id);
+        settle_plan(state, context, id, host);
     }
     snapshots::settle(state, context);
 }
 
-fn settle_plan(state: &mut State, context: &mut Context<'_>, id: PlanId) {
-    for step in [
-        leave_quarantined,
-        leave_old_epoch,
-        strayed,
-        react,
-        leave_no_half,
-        count_retried_in,
-        put_untouched_back,
-        wait_after_canary,
-        preconditions::take_snapshot,
-        end,
-    ] {
+fn settle_plan(state: &mut State, context: &mut Context<'_>, id: PlanId, host: Option<&NodeName>) {
+    let steps: [Step<'_>; _] = [
+        &leave_quarantined,
+        &leave_old_epoch,
+        &|state, context, plan| strayed(state, context, plan, host),
+        &react,
+        &leave_no_half,
+        &count_retried_in,
+        &put_untouched_back,
+        &wait_after_canary,
+        &preconditions::take_snapshot,
+        &|state, context, plan| end(state, context, plan, host),
+    ];
+    for step in steps {
         let plan = state.plans.get(&id).filter(|plan| plan.status.is_live());
         let Some(plan) = plan.cloned() else {
             break;
@@ -106,7 +114,12 @@ fn is_untouched(state: &State, plan: &Plan) -> bool {
 
 /// An updated node that runs something else by its newest report, or would when it is started: its host went back by
 /// itself while it was alone, or somebody else changed it. The plan is not done there.
-fn strayed(state: &mut State, context: &mut Context<'_>, plan: &Plan) -> Result<(), Refusal> {
+fn strayed(
+    state: &mut State,
+    context: &mut Context<'_>,
+    plan: &Plan,
+    only: Option<&NodeName>,
+) -> Result<(), Refusal> {
     let left = |(name, node, host): (&NodeName, &Progress, &Node)| {
         if node.status != progress::Status::Updated {
             return None;
@@ -121,7 +134,15 @@ fn strayed(state: &mut State, context: &mut Context<'_>, plan: &Plan) -> Result<
         };
         strayed.then(|| (name.clone(), class, runs))
     };
-    let left: Vec<_> = plan.nodes.join(&state.nodes).filter_map(left).collect();
+    let left: Vec<_> = match only {
+        Some(name) => {
+            let rows = plan.nodes.get(name).zip(state.nodes.get(name));
+            rows.and_then(|(node, host)| left((name, node, host)))
+                .into_iter()
+                .collect()
+        }
+        None => plan.nodes.join(&state.nodes).filter_map(left).collect(),
+    };
     for (name, class, runs) in left {
         let detail = format!("it was updated, and is on {} again", runs.short());
         fail(state, context, plan.id, &name, class, &detail)?;
@@ -197,17 +218,19 @@ fn react(state: &mut State, context: &mut Context<'_>, plan: &Plan) -> Result<()
 /// Half of a hard fork is no place to wait: its nodes are down, or must not be reached. Whoever pauses or cancels it then,
 /// has it go back.
 fn leave_no_half(state: &mut State, context: &mut Context<'_>, plan: &Plan) -> Result<(), Refusal> {
-    let is_half = plan.nodes.values().any(|node| {
-        let moves = matches!(
-            node.status,
-            progress::Status::Updating { .. }
-                | progress::Status::RollingBack { .. }
-                | progress::Status::Failed { .. }
-        );
-        moves && node.permitted
-    });
+    let is_half = || {
+        plan.nodes.values().any(|node| {
+            let moves = matches!(
+                node.status,
+                progress::Status::Updating { .. }
+                    | progress::Status::RollingBack { .. }
+                    | progress::Status::Failed { .. }
+            );
+            moves && node.permitted
+        })
+    };
     let stands = matches!(plan.status, Status::Paused { .. }) || plan.cancelling;
-    if !(plan.strategy.hard_fork && plan.is_update() && stands && is_half) {
+    if !(plan.strategy.hard_fork && plan.is_update() && stands && is_half()) {
         return Ok(());
     }
     let turn = Turn {
@@ -315,138 +338,17 @@ fn wait_after_canary(
     if !is_due || in_hand(state, plan).is_some() {
         return Ok(());
     }
-    let detail = format!("{} went first, and is well", few(&first));
+    let detail = format!(
+        "{} went first, and {} well",
+        few(&first),
+        if first.len() == 1 { "is" } else { "are" }
+    );
     move_plan(state, context, plan.id, |plan| {
         plan.pause(false)?;
         plan.canary = Canary::Waits;
         plan.detail = Some(detail);
         Ok(())
     })
-}
-
-/// Ends the plan when nothing is in hand and nothing is left to do.
-fn end(state: &mut State, context: &mut Context<'_>, plan: &Plan) -> Result<(), Refusal> {
-    let id = plan.id;
-    if in_hand(state, plan).is_some() {
-        return Ok(());
-    }
-    let broken = names(plan, |status| {
-        matches!(status, progress::Status::NeedsOperator { .. })
-    });
-    if !broken.is_empty() && !matches!(plan.status, Status::Paused { .. }) {
-        return move_plan(state, context, id, |plan| {
-            plan.fail(format!("an operator is needed at {}", few(&broken)))
-        });
-    }
-    if plan.cancelling {
-        return move_plan(state, context, id, Plan::cancelled);
-    }
-    match plan.status {
-        Status::InProgress => end_forward(state, context, plan),
-        Status::RollingBack => end_back(state, context, plan),
-        _ => Ok(()),
-    }
-}
-
-fn end_forward(state: &mut State, context: &mut Context<'_>, plan: &Plan) -> Result<(), Refusal> {
-    let over = |status: &progress::Status| {
-        matches!(
-            status,
-            progress::Status::Updated | progress::Status::Skipped { .. }
-        )
-    };
-    if plan.notice_until_run_ms.is_some() || !plan.nodes.values().all(|node| over(&node.status)) {
-        return Ok(());
-    }
-    let skipped = names(plan, |status| {
-        matches!(status, progress::Status::Skipped { .. })
-    });
-    if skipped.is_empty() {
-        return move_plan(state, context, plan.id, Plan::complete);
-    }
-    move_plan(state, context, plan.id, |plan| {
-        plan.fail(format!("skipped: {}", few(&skipped)))
-    })
-}
-
-fn end_back(state: &mut State, context: &mut Context<'_>, plan: &Plan) -> Result<(), Refusal> {
-    if plan
-        .nodes
-        .iter()
-        .any(|(name, node)| needs_back(plan, name, node))
-    {
-        return Ok(());
-    }
-    let left = |(name, node): &(&NodeName, &Progress)| {
-        let stays = matches!(
-            node.status,
-            // Released past its boundary, it may run either.
-            progress::Status::Updated | progress::Status::Updating { .. }
-        );
-        let skipped = matches!(node.status, progress::Status::Skipped { .. });
-        let failed = matches!(node.status, progress::Status::Failed { .. });
-        // Skipped before its boundary, it was never on it.
-        let stays = stays || (skipped && node.permitted);
-        stays || (failed && !plan.takes_back(name)) || waits_on_new(state, plan, name, node)
-    };
-    let left = plan.nodes.iter().filter(left);
-    let new: Vec<String> = left.map(|(name, _)| name.to_string()).collect();
-    if new.is_empty() {
-        return move_plan(state, context, plan.id, Plan::rolled_back);
-    }
-    move_plan(state, context, plan.id, |plan| {
-        let why = plan.detail.take().map(|why| format!("{why}; "));
-        let why = why.unwrap_or_default();
-        let what = match plan.kind {
-            Kind::Restart => "with the new settings",
-            Kind::Update | Kind::Drain | Kind::Rollback => "still on the new release",
-        };
-        plan.fail(format!("{why}{what}: {}", few(&new)))
-    })
-}
-
-/// True while the rollback has work left at this node.
-pub fn needs_back(plan: &Plan, name: &NodeName, node: &Progress) -> bool {
-    let leaves = matches!(
-        node.status,
-        progress::Status::Failed { .. }
-            | progress::Status::Updated
-            | progress::Status::Updating { .. }
-            | progress::Status::RollingBack { .. }
-    );
-    // A node that ran the target before the plan began is where it was.
-    let moved = node.permitted || matches!(node.status, progress::Status::Failed { .. });
-    plan.takes_back(name) && leaves && moved
-}
-
-/// A node of the plan whose host still works, or may work, for it. Once one needs an operator no other is rolled back:
-/// then those that failed, or that answered and would be taken again, are given up too.
-fn in_hand<'a>(state: &'a State, plan: &'a Plan) -> Option<&'a NodeName> {
-    let needs_operator =
-        |node: &Progress| matches!(node.status, progress::Status::NeedsOperator { .. });
-    let broken = plan.nodes.values().any(needs_operator);
-    plan.nodes
-        .join(&state.nodes)
-        .find_map(|(name, progress, node)| {
-            let given_up = match progress.status {
-                progress::Status::Skipped { .. } | progress::Status::NeedsOperator { .. } => true,
-                // Whoever cancels takes it as it is: no host does anything more for it.
-                progress::Status::Failed { .. } => broken || plan.cancelling,
-                _ => broken && node.answered.is_some(),
-            };
-            let works = node.slot.as_ref().is_some_and(|slot| slot.plan == plan.id) && !given_up;
-            // Released by an operator, it has no intent any more.
-            let moves = matches!(progress.status, progress::Status::Updating { .. });
-            (works || (moves && node.intent.is_some())).then_some(name)
-        })
-}
-
-fn names(plan: &Plan, which: impl Fn(&progress::Status) -> bool) -> Vec<String> {
-    plan.nodes
-        .iter()
-        .filter(|(_, node)| which(&node.status))
-        .map(|(name, _)| name.to_string())
-        .collect()
 }
 
 /// A host stops staging for a plan that has ended; its generation stays used.

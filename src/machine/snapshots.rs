@@ -63,7 +63,8 @@ pub fn settle(state: &mut State, context: &mut Context<'_>) {
             end(state, context, snapshot, status);
         }
     }
-    let is_quiet = fence(state).is_none()
+    let is_quiet = !open.is_empty()
+        && fence(state).is_none()
         && state.nodes.values().all(|node| node.slot.is_none())
         && !state.head.membership.is_changing();
     let next = open.iter().find(|snapshot| !snapshot.is_fenced());

@@ -26,15 +26,15 @@ impl Plan {
         if node.status.leaves_balancer() && node.away_since_run_ms.is_none() {
             node.away_since_run_ms = Some(run_ms);
             self.cost.began_run_ms.get_or_insert(run_ms);
+            let away = self.nodes.values();
+            let away = away.filter(|node| node.away_since_run_ms.is_some()).count();
+            self.cost.away_most = self
+                .cost
+                .away_most
+                .max(u32::try_from(away).unwrap_or(u32::MAX));
         } else if node.status.serves_again() {
             self.is_back(name, run_ms);
         }
-        let away = self.nodes.values();
-        let away = away.filter(|node| node.away_since_run_ms.is_some()).count();
-        self.cost.away_most = self
-            .cost
-            .away_most
-            .max(u32::try_from(away).unwrap_or(u32::MAX));
     }
 
     /// A node serves again, as its status says or, once that was skipped or has failed, as its host does.

@@ -27,7 +27,7 @@ pub(super) enum Flow {
 }
 
 pub(super) fn run(host: &mut Host, input: Input, now: Now) -> Vec<Action> {
-    let before = host.ledger.clone();
+    let mut before = host.ledger.clone();
     let mut turn = Turn {
         ledger: &mut host.ledger,
         memory: &mut host.memory,
@@ -47,6 +47,10 @@ pub(super) fn run(host: &mut Host, input: Input, now: Now) -> Vec<Action> {
         turn.send_reports();
     }
     let mut actions = turn.out;
+    // That the log has answered reports is worth no sync: it tells the next daemon as well.
+    if before.outbox.ends_with(&host.ledger.outbox) {
+        before.outbox.clone_from(&host.ledger.outbox);
+    }
     if host.ledger != before {
         actions.insert(0, Action::Persist);
     }

@@ -171,6 +171,7 @@ fn at_rest(state: &State, view: &ClusterView) -> (State, ClusterView) {
         if let Some(host) = view.hosts.get_mut(&name)
             && let Heard::Lately { sample, .. } = &mut host.heard
         {
+            let sample = Arc::make_mut(sample);
             sample.healthy = true;
             (sample.ready, sample.drained) = (true, false);
         }

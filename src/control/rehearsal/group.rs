@@ -215,7 +215,10 @@ impl Stage {
             .unhealthy_since_ms
             .map(|since| Millis(self.now_ms - since));
         view::Host {
-            heard: Heard::Lately { age, sample },
+            heard: Heard::Lately {
+                age,
+                sample: sample.into(),
+            },
             unhealthy_for,
             ..view::Host::default()
         }

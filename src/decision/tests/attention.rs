@@ -39,6 +39,7 @@ fn runs(table: &mut Table, number: u64, version: &str, digest: &[u8]) {
     let Heard::Lately { sample, .. } = &mut table.host(number).heard else {
         panic!("it is heard");
     };
+    let sample = std::sync::Arc::make_mut(sample);
     (sample.version, sample.digest) = (Some(version.to_owned()), Some(digest));
 }
 
@@ -112,6 +113,7 @@ fn answers(table: &mut Table, number: u64, unwell: &str) {
     let Heard::Lately { sample, .. } = &mut table.host(number).heard else {
         panic!("it is heard");
     };
+    let sample = std::sync::Arc::make_mut(sample);
     sample.remarks.unwell = Some(unwell.to_owned());
 }
 

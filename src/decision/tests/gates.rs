@@ -134,6 +134,7 @@ fn a_slot_in_use_a_membership_change_and_the_databases_own_word_each_shut_their_
     assert_eq!(table.waits(), ["gate_membership"]);
     let mut table = Table::of(3);
     if let Heard::Lately { sample, .. } = &mut table.host(2).heard {
+        let sample = std::sync::Arc::make_mut(sample);
         sample.safe_to_stop = Err("a copy is running".to_owned());
     }
     assert_eq!(table.waits(), ["gate_safe_to_stop"]);

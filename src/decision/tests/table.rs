@@ -203,7 +203,7 @@ fn heard(healthy: bool) -> Host {
     Host {
         heard: Heard::Lately {
             age: Millis(100),
-            sample,
+            sample: sample.into(),
         },
         ..Host::default()
     }

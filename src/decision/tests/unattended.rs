@@ -206,6 +206,7 @@ fn revoked(window: Option<&str>) -> Table {
     for number in 1..=3 {
         table.node(number).database.digest = Some(Digest::of(b"new"));
         if let Heard::Lately { sample, .. } = &mut table.host(number).heard {
+            let sample = std::sync::Arc::make_mut(sample);
             sample.digest = Some(Digest::of(b"new"));
         }
     }

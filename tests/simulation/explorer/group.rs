@@ -164,7 +164,10 @@ impl Small {
                 remarks: Default::default(),
             };
             let age = Millis(0);
-            let heard = Heard::Lately { age, sample };
+            let heard = Heard::Lately {
+                age,
+                sample: sample.into(),
+            };
             let host = Host {
                 heard,
                 ..Host::default()

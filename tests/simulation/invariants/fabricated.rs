@@ -434,6 +434,7 @@ fn i11_a_sick_node_whose_way_back_waits_for_a_slot() {
     let Heard::Lately { sample, .. } = &mut host.heard else {
         panic!("it was heard");
     };
+    let sample = std::sync::Arc::make_mut(sample);
     sample.healthy = false;
     assert!(i11::waits_for_a_slot(state, &view, &waits).is_err());
     assert_eq!(i11::waits_for_a_slot(state, &view, &[]), Ok(()));

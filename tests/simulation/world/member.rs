@@ -197,7 +197,7 @@ impl Lead {
             Some((at, _)) if since(*at) > HEALTH_AGE_MAX => Heard::Silent { age: since(*at) },
             Some((at, sample)) => Heard::Lately {
                 age: since(*at),
-                sample: sample.clone(),
+                sample: sample.clone().into(),
             },
         };
         let last = known.newest.as_ref().map_or(self.since_ms, |(at, _)| *at);

@@ -283,7 +283,7 @@ pub const CHANGES: &[Change] = &[
     // A rollback of single nodes ends as RolledBack though others stay on the new release.
     change(
         "mixed-is-rolled-back",
-        "src/machine/settle.rs",
+        "src/machine/settle/ending.rs",
         "if new.is_empty() {",
         "if new.is_empty() || PLANTED {",
     ),

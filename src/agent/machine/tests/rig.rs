@@ -297,16 +297,14 @@ impl Rig {
     pub fn tell(&mut self, input: Input) {
         let before = self.host.ledger.clone();
         let actions = advance(&mut self.host, input, self.now);
+        let mut changed = self.host.ledger.clone();
+        let arrived = before.outbox.ends_with(&changed.outbox);
+        changed.outbox.clone_from(&before.outbox);
+        // A change is written first and once, unless it is only that reports are done with.
         let persists = actions
             .iter()
-            .filter(|action| **action == Action::Persist)
-            .count();
-        assert_eq!(
-            persists,
-            usize::from(self.host.ledger != before),
-            "a changed ledger is written, once, and an unchanged one is not"
-        );
-        assert!(persists == 0 || actions.first() == Some(&Action::Persist));
+            .rposition(|action| *action == Action::Persist);
+        assert_eq!(persists, (changed != before || !arrived).then_some(0));
         for action in actions {
             match action {
                 Action::Persist => self.disk = self.host.ledger.clone(),
