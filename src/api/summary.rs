@@ -443,6 +443,7 @@ impl NewestUpdate {
         let back: Vec<NodeName> = targets(state, plan).into_keys().collect();
         let is_restored = taken_back_by.is_some_and(|back| back.status == Status::Completed)
             && still_on(state, plan).is_empty();
+        let past_no_return = no_return::check(state, plan).is_err() && !is_restored;
         let strategy = &plan.strategy;
         let written = plan.written_since(&Scope::All).into_iter();
         let written = written.filter(|name| back.contains(name)).cloned();
@@ -453,7 +454,7 @@ impl NewestUpdate {
         });
         Self {
             back_to_revoked: revoked.map(ToString::to_string),
-            past_no_return: no_return::check(state, plan).is_err() && !is_restored,
+            past_no_return,
             gives_up_writes_on: written.collect(),
             plan: plan.id,
             status: PlanStatus::from(&plan.status),
@@ -464,6 +465,7 @@ impl NewestUpdate {
                 .and_then(|plan| plan.detail.clone())
                 .or_else(|| plan.detail.clone()),
             ended_ms_ago: taken_back_by
+                .filter(|_| !past_no_return)
                 .unwrap_or(plan)
                 .ended_wall_ms
                 .map(|ended| wall_ms.saturating_sub(ended)),

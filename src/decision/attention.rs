@@ -29,6 +29,7 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::State;
 use crate::plans::gates::Gate;
 use crate::plans::plan::{Plan, Status};
+use crate::plans::progress;
 use crate::plans::spec::Release;
 use crate::plans::version;
 use crate::releases::quarantine::Quarantine;
@@ -100,10 +101,14 @@ fn restoring(state: &State, waits: &mut [Wait]) {
         .filter(|plan| plan.past_no_return && restore_backups::backups(state, plan).is_ok());
     for wait in waits {
         let rolls = |help: &Help| help.command.starts_with("aegis-updates roll ");
-        if let Some((node, plan)) = failed {
+        if let Some((node, (plan, ended))) = failed {
             // No release is the right one for half of a backup.
             wait.help.retain(|help| !rolls(help));
             if wait.subject.as_deref() == Some(node.name.as_str()) {
+                if let progress::Status::NeedsOperator { detail, .. } = ended {
+                    wait.detail =
+                        format!("{} is down since its restore failed: {detail}", node.name);
+                }
                 wait.help.push(help("to try the restore again", plan));
             }
         } else if let Some(plan) = newest

@@ -139,13 +139,12 @@ fn is_late(
         ),
         progress::Status::Updating { step } | progress::Status::RollingBack { step } => {
             let (name, deadline, class) = of_step(&plan.strategy, *step);
-            let deadlines = &plan.strategy.deadlines;
-            let moves_data = || plan.backs_up_data() || plan.restores(&node.name).is_some();
             let more = match step {
                 // The last one may have to be checked until then.
-                Some(Step::Rejoining) if plan.strategy.hard_fork => deadlines.verify.0,
-                Some(Step::Restarting) if moves_data() => deadlines.backup.0,
-                _ => 0,
+                Some(Step::Rejoining) if plan.strategy.hard_fork => {
+                    plan.strategy.deadlines.verify.0
+                }
+                _ => for_data_ms(plan, node, *step),
             };
             (name, Millis(deadline.0.saturating_add(more)), class)
         }
@@ -218,9 +217,19 @@ fn fail(plan: &Plan, node: &Node, class: Class, detail: String) -> Command {
 }
 
 /// How long the host itself gives its node in a step after which it would go back.
-pub fn patience(strategy: &Strategy, step: Step) -> Option<Millis> {
+pub fn patience(plan: &Plan, node: &Node, step: Step) -> Option<Millis> {
     let decides = matches!(step, Step::Restarting | Step::Verifying | Step::Rejoining);
-    decides.then(|| of_step(strategy, Some(step)).1)
+    let (_, usual, _) = of_step(&plan.strategy, Some(step));
+    decides.then(|| Millis(usual.0.saturating_add(for_data_ms(plan, node, Some(step)))))
+}
+
+/// Data are copied or restored between stop and start.
+fn for_data_ms(plan: &Plan, node: &Node, step: Option<Step>) -> u64 {
+    let moves_data = plan.backs_up_data() || plan.restores(&node.name).is_some();
+    match step {
+        Some(Step::Restarting) if moves_data => plan.strategy.deadlines.backup.0,
+        _ => 0,
+    }
 }
 
 /// A step's name, the most time its host may need for it, and the class of its failure.

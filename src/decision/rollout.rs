@@ -170,7 +170,7 @@ pub fn host_works(state: &State, view: &ClusterView, plan: &Plan, node: &Node) -
     let unwell = sample.remarks.unwell.as_deref().filter(|_| !sample.healthy);
     let for_ms = state.run_ms().saturating_sub(progress.since_run_ms);
     let wait = waiting::host_working(&node.name, step, unwell).since(for_ms);
-    let patience = step.and_then(|step| patience(&plan.strategy, step));
+    let patience = step.and_then(|step| patience(plan, node, step));
     let Some(patience) = patience.filter(|_| unwell.is_some()) else {
         return wait;
     };

@@ -163,6 +163,9 @@ refusals! {
     #[error("plan {plan} is past its point of no return: the release before cannot read the data any more")]
     PastNoReturn { plan: PlanId } = "past_no_return", Conflict, Client,
         "roll a newer release: `aegis-updates roll VERSION --irreversible --instead`; or, if it was rolled with --snapshot: `aegis-updates rollback {plan} --restore`";
+    #[error("plan {later} brought the release of {plan} again: the backups of {plan} are out of date")]
+    RolledAgain { plan: PlanId, later: PlanId } = "rolled_again", Conflict, Client,
+        "`aegis-updates rollback {later} --restore`";
     #[error("the database of {node} made no backup for plan {plan}: only `roll --snapshot` has it make one")]
     NoBackup { plan: PlanId, node: NodeName } = "no_backup", Unprocessable, Client,
         "to go back with the data as they are: `aegis-updates rollback {plan}`; from an irreversible release only a newer one leads on";

@@ -130,6 +130,7 @@ async fn the_databases_backups_lead_back_from_an_irreversible_release() {
 
     restores_by(&cluster, "rm -f data.log && echo the tape tore && false");
     assert!(!says(&restore, "tore").await);
+    says(&["status"], "its restore failed").await;
     says(&["status"], "rollback p-1 --restore").await;
     let mut serving = 0;
     for host in 0..3 {

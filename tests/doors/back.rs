@@ -2,7 +2,9 @@
 
 use aegis_updates::fleet::intent::PermitKind;
 use aegis_updates::fleet::observation::{Answer, Database, Report};
-use aegis_updates::machine::commands::{AcceptPermit, CancelPlan, Command, RollBackPlan};
+use aegis_updates::machine::commands::{
+    AcceptPermit, CancelPlan, Command, ExecutePlan, RollBackPlan,
+};
 use aegis_updates::plans::strategy::Strategy;
 
 use super::http::{Ask, Case, steer};
@@ -41,6 +43,25 @@ async fn completed() -> Rig {
 
 pub async fn no_backup() -> Case {
     (completed().await, steer("restore"))
+}
+
+pub async fn rolled_again() -> Case {
+    let rig = completed().await;
+    rig.create(spec(None, Strategy::default())).await;
+    let execute = ExecutePlan {
+        plan: "p-2".parse().unwrap(),
+        revision: None,
+        basis: None,
+    };
+    rig.must(ME, execute.into()).await;
+    let rollback_target = old();
+    rig.see(
+        2,
+        rig.node(2).database.clone(),
+        Report::Preflight { rollback_target },
+    )
+    .await;
+    (rig, steer("restore"))
 }
 
 /// Its update was completed, and its way back cancelled.

@@ -20,7 +20,7 @@ use aegis_updates::releases::quarantine::Revocation;
 use semver::Version;
 use serde_json::{Value, json};
 
-pub use super::back::{no_backup, nothing_to_roll_back, past_no_return, took_back};
+pub use super::back::{no_backup, nothing_to_roll_back, past_no_return, rolled_again, took_back};
 pub use super::gates::{
     epoch_fenced, gate_needed, preview_outdated, way_back_needed, window_too_short,
 };

@@ -102,6 +102,7 @@ refusals! {
         TookBack 422 took_back,
         PastNoReturn 409 past_no_return,
         NoBackup 422 no_backup,
+        RolledAgain 409 rolled_again,
         WayBackNeeded 422 way_back_needed,
         EpochFenced 409 epoch_fenced,
         PreviewOutdated 412 preview_outdated,

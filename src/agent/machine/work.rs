@@ -172,6 +172,8 @@ impl Turn<'_> {
             class,
             Class::HealthGateFailed | Class::LauncherActivationFailed
         );
+        // One whose restore failed was not started.
+        let asks = asks && self.ledger.unrestored.is_none();
         match log.filter(|log| asks && !log.is_empty()) {
             Some(log) => format!("{detail}; its log: {log}"),
             None => detail,

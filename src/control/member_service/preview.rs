@@ -146,7 +146,15 @@ fn cautions(
         )),
     }
     if release.is_some_and(Release::has_no_way_back) {
-        let what = "it changes the data for good: once the first node restarts there is NO WAY BACK, and a node that fails stays down";
+        let but = if strategy.snapshot {
+            " but to the backups"
+        } else {
+            ""
+        };
+        cautions.push(format!("it changes the data for good: once the first node restarts there is NO WAY BACK{but}, and a node that fails stays down"));
+    }
+    if strategy.snapshot {
+        let what = "`rollback --restore` needs `hooks.restore` on each host; a backup of Aegis 0.2 or 0.3 has no SQL tables, time series, graphs or users";
         cautions.push(what.to_owned());
     }
     if let Some(newer) = release.and_then(|release| no_return::after(state, release)) {

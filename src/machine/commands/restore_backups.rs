@@ -68,6 +68,13 @@ pub fn backups(state: &State, old: &Plan) -> Result<BTreeMap<NodeName, String>, 
     if targets.is_empty() {
         return Err(Refusal::NothingToRollBack { plan });
     }
+    if let Some(later) = targets
+        .keys()
+        .filter_map(|node| brought_again(state, old, node))
+        .max()
+    {
+        return Err(Refusal::RolledAgain { plan, later });
+    }
     let backup = |node| match old
         .nodes
         .get(&node)
@@ -79,11 +86,33 @@ pub fn backups(state: &State, old: &Plan) -> Result<BTreeMap<NodeName, String>, 
     targets.into_keys().map(backup).collect()
 }
 
+/// The node had left this release, and a later plan brought it again. A command from the shell's history restored the older
+/// backups then, and lost what was written between the two.
+fn brought_again(state: &State, old: &Plan, node: &NodeName) -> Option<PlanId> {
+    let release = old.release.as_ref()?.sha256;
+    let brings = |plan: &&Plan| {
+        let before = plan
+            .nodes
+            .get(node)
+            .and_then(|progress| progress.rollback_target.as_ref());
+        plan.release
+            .as_ref()
+            .is_some_and(|other| other.sha256 == release)
+            && before.is_some_and(|before| before.digest != release)
+    };
+    let mut later = state
+        .plans
+        .values()
+        .rev()
+        .take_while(|plan| plan.id > old.id);
+    later.find(brings).map(|plan| plan.id)
+}
+
 /// Also the nodes on which an earlier try installed the old program, and did not get it to serve.
 fn targets(state: &State, old: &Plan) -> BTreeMap<NodeName, Binary> {
     let mut targets = still_on(state, old);
     for (name, progress, node) in old.nodes.join(&state.nodes) {
-        if failed_restore(state, node) == Some(old.id) {
+        if failed_restore(state, node).is_some_and(|(update, _)| update == old.id) {
             targets.extend(
                 progress
                     .rollback_target
@@ -95,8 +124,8 @@ fn targets(state: &State, old: &Plan) -> BTreeMap<NodeName, Binary> {
     targets
 }
 
-/// The update whose backup this node was to get from the last plan that took it, if that left it ill.
-pub fn failed_restore(state: &State, node: &Node) -> Option<PlanId> {
+/// The update whose backup this node was to get from the last plan that took it, if that left it ill; and how that ended.
+pub fn failed_restore<'a>(state: &'a State, node: &Node) -> Option<(PlanId, &'a Status)> {
     if node.database.healthy {
         return None;
     }
@@ -106,5 +135,5 @@ pub fn failed_restore(state: &State, node: &Node) -> Option<PlanId> {
     let unfinished = plan
         .restores(&node.name)
         .filter(|_| progress.status != Status::Updated && !progress.has_served);
-    unfinished.and(plan.takes_back)
+    Some((unfinished.and(plan.takes_back)?, &progress.status))
 }
