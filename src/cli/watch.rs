@@ -84,6 +84,12 @@ async fn run(session: &Session, id: &str, asked: PlanStatus, told: Progress) -> 
     };
     let as_lines = told.as_lines;
     tokio::select! {
+        // First, so that it listens before a line is printed.
+        biased;
+        _ = tokio::signal::ctrl_c() => {
+            note!("detached; the plan goes on: `aegis-updates watch {id}`");
+            Ok(Exit::StillRunning)
+        }
         outcome = follow(session, id, told) => {
             let shown = outcome?;
             if as_lines {
@@ -99,10 +105,6 @@ async fn run(session: &Session, id: &str, asked: PlanStatus, told: Progress) -> 
         }
         () = timed_out => {
             note!("the time is up; the plan goes on: `aegis-updates watch {id}`");
-            Ok(Exit::StillRunning)
-        }
-        _ = tokio::signal::ctrl_c() => {
-            note!("detached; the plan goes on: `aegis-updates watch {id}`");
             Ok(Exit::StillRunning)
         }
     }

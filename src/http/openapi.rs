@@ -176,6 +176,8 @@ fn described(route: &Route, schemas: &Schemas) -> Operation {
 fn failures(route: &Route) -> &'static [u16] {
     match route.is_write() {
         true => &[404, 409, 412, 422, 423],
+        // It is refused as the write would be.
+        false if route.path.ends_with("/restore") => &[404, 409, 422],
         false if route.path.contains('{') => &[404],
         false => &[],
     }

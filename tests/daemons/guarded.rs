@@ -91,7 +91,7 @@ async fn a_program_follows_the_journal_and_approves_for_its_scope() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn backups_come_first_and_past_the_point_of_no_return_only_a_newer_release_helps() {
+async fn backups_come_first_and_past_the_point_of_no_return_a_newer_release_helps() {
     let cluster = stage::cluster().await;
     let observer = stage::observe(&cluster).await;
     let backups = |host: usize| cluster.hosts[host].database_dir().join("backups");
@@ -126,7 +126,9 @@ async fn backups_come_first_and_past_the_point_of_no_return_only_a_newer_release
     fs::remove_file(backups(2)).unwrap();
     let said = ends(&cluster, 13, "plan resume").await;
     assert!(
-        said.contains("there is no way back") && !said.contains("aegis-updates rollback"),
+        said.contains("there is no way back")
+            && said.matches("aegis-updates rollback").count() == 1
+            && said.contains("rollback p-1 --restore"),
         "{said}"
     );
     let taken = cluster.api.get("/snapshots", PATIENCE).await.unwrap();

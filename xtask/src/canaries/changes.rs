@@ -78,8 +78,8 @@ pub const CHANGES: &[Change] = &[
     change(
         "leader-first",
         "src/decision/order.rs",
-        "    });\n    nodes\n}\n\n/// The nodes in the order of a rollback",
-        "    });\n    if PLANTED { nodes.sort_by_key(|node| !leads(view, node)); }\n    nodes\n}\n\n/// The nodes in the order of a rollback",
+"(!is_sick, zone, leads(view, node), &node.name)",
+"(!is_sick, zone, leads(view, node) != PLANTED, &node.name)",
     ),
     // A healthy answer counts whatever version it reports.
     change(
@@ -194,8 +194,8 @@ pub const CHANGES: &[Change] = &[
     change(
         "unknown-is-safe",
         "src/machine/gates.rs",
-        "Some(false) if sick && status.is_some() => {}",
-        "Some(false) if sick && status.is_some() => {}\n            None if PLANTED => {}",
+        "Some(false) if sick && status().is_some() => {}",
+        "Some(false) if sick && status().is_some() => {}\n            None if PLANTED => {}",
     ),
     // A host passes the boundary without a restart permit.
     change(
