@@ -59,7 +59,7 @@ pub async fn run(replica: Replica, evidence: Arc<Evidence>, mut stop: watch::Rec
                 break began.elapsed();
             }
         };
-        // A plan does not wait for the rest after a look that cost nearly nothing.
+        // While a plan runs, a cheap look is followed by a short pause.
         sleep(if deciding {
             LAP_MIN.min(last_lap * REST_PER_LOOK)
         } else {

@@ -13,7 +13,7 @@ use crate::plans::spec::Binary;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
     /// The ledger changed: write and fsync it. Nothing after this in the list may happen before.
-    /// At most one in a list, and then the first.
+    /// At most one in a list, and then the first. None where only answered reports left the ledger.
     Persist,
     /// Whether this daemon lets the database take traffic: at once, before the next action, and kept until
     /// told otherwise. What `/ready` answers is this *and* the database's health.
