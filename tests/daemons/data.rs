@@ -1,5 +1,8 @@
 //! Releases that change the form of the data, which no older program can read: the way back leads to the old data too.
 
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt as _;
+
 use aegis_updates::api::summary::Summary;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::releases::{Recipe, Release};
@@ -96,7 +99,8 @@ fn restores_by(cluster: &Cluster, script: &str) {
             "sh",
             "-c",
             format!("cd $0 && {script}"),
-            host.database_dir()
+            host.database_dir(),
+            host.install_path()
         ]);
         std::fs::write(
             host.config_path(),
@@ -145,7 +149,11 @@ async fn the_databases_backups_lead_back_from_an_irreversible_release() {
         "nothing starts on half a restore, and no other node follows"
     );
 
-    restores_by(&cluster, "cp backups/$BACKUP/data.log .");
+    // As after a restore that ended well, on which the database then did not start.
+    for host in &cluster.hosts {
+        std::fs::set_permissions(host.install_path(), Permissions::from_mode(0o755)).unwrap();
+    }
+    restores_by(&cluster, "test ! -x $1 && cp backups/$BACKUP/data.log .");
     assert!(says(&restore, "1.0.0").await);
     let mut untouched = 0;
     for host in 0..3 {

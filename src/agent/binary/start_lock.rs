@@ -43,6 +43,12 @@ pub(super) fn set(install: &Install, next: &File, locked: bool) -> Result<bool, 
     Ok(wanted != present)
 }
 
+/// The program that is installed already.
+pub fn lock(install: &Install) -> Result<(), Error> {
+    let path = install.program();
+    set(install, &File::open(path).map_err(at("open", path))?, true).map(drop)
+}
+
 pub fn unlock(install: &Install) -> Result<(), Error> {
     if let Some(mode) = noted(install)?.filter(|_| is_locked(install)) {
         let path = install.program();

@@ -2,6 +2,7 @@
 
 use super::Executor;
 use super::failures::{of_binary, of_data, of_process};
+use crate::agent::binary::start_lock;
 use crate::agent::files::off_runtime;
 use crate::agent::machine::{DataCopy, Failure, FailureKind, Restore, With};
 use crate::base::digest::Digest;
@@ -56,10 +57,14 @@ impl Executor {
 
     /// A database that runs was started on it, in an earlier life of this daemon.
     pub(super) async fn restore(&self, restore: &Restore) -> Result<(), Failure> {
-        match self.process.running().await.map_err(of_process)? {
-            Some(_) => Ok(()),
-            None => self.local.restore(restore, &self.lock).await,
+        if self.process.running().await.map_err(of_process)?.is_some() {
+            return Ok(());
         }
+        // A second try finds its program installed, and so no swap has locked it.
+        let install = self.places.install.clone();
+        let locked = off_runtime(move || start_lock::lock(&install)).await;
+        locked.map_err(|error| of_data(error.into()))?;
+        self.local.restore(restore, &self.lock).await
     }
 
     /// Before a start. A database that runs keeps its data.
