@@ -1,13 +1,13 @@
-//! The ledger on disk: one JSON file, whole after any crash. What it says is the machine's.
+//! The ledger on disk: a JSON file and its mirror, whole after any crash. What it says is the machine's.
 
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use aegis_updates_raft::fail_point::fail_point;
 
-use super::files::{self, at};
+use super::files;
 use super::machine::Ledger;
+use super::mirrored::Mirrored;
 use super::supervisor;
 use crate::base::digest::Digest;
 use crate::base::ids::NodeName;
@@ -15,7 +15,7 @@ use crate::base::ids::NodeName;
 /// The ledger's place, and that of the supervisor's list of binaries that it may start.
 #[derive(Debug, Clone)]
 pub struct LedgerFile {
-    path: PathBuf,
+    file: Arc<Mutex<Mirrored>>,
     supervisor_dir: PathBuf,
     /// The list as this daemon wrote it last. It seldom changes, and every write of it is synced while a
     /// node is in hand. Empty: not written yet; what an earlier daemon wrote may not have been synced.
@@ -36,26 +36,24 @@ pub enum Error {
 impl LedgerFile {
     pub fn new(ledger_dir: &Path, supervisor_dir: &Path) -> Self {
         Self {
-            path: ledger_dir.join("ledger.json"),
+            file: Arc::new(Mutex::new(Mirrored::new(ledger_dir.join("ledger.json")))),
             supervisor_dir: supervisor_dir.to_owned(),
             allowed: Arc::default(),
         }
     }
 
-    /// What this host wrote last; a new ledger where there is none. A damaged one is an error: to forget
+    /// What this host wrote last; a new ledger where there is none. Damage to both is an error: to forget
     /// a generation would be to act on an older one.
     pub fn load(&self, node: &NodeName) -> Result<Ledger, Error> {
-        let Some(bytes) = files::read_if_present(&self.path).map_err(Error::Io)? else {
+        let file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(ledger) = file.read::<Ledger>().map_err(Error::Io)? else {
             return Ok(Ledger::new(node.clone()));
         };
-        let ledger: Ledger = serde_json::from_slice(&bytes)
-            .map_err(|error| at("understand", &self.path)(io::Error::other(error)))
-            .map_err(Error::Io)?;
         if ledger.node == *node {
             Ok(ledger)
         } else {
             Err(Error::Foreign {
-                path: self.path.clone(),
+                path: file.path().to_owned(),
                 owner: ledger.node,
             })
         }
@@ -74,10 +72,9 @@ impl LedgerFile {
             *allowed = startable;
         }
         drop(allowed);
-        let bytes = serde_json::to_vec(ledger)
-            .map_err(|error| at("encode", &self.path)(io::Error::other(error)))?;
+        let mut file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
         fail_point("ledger.save.before");
-        files::write_durably(&self.path, &bytes, 0o600)?;
+        file.write(ledger)?;
         fail_point("ledger.save.after");
         Ok(())
     }
@@ -110,12 +107,15 @@ mod tests {
             });
             file.save(&ledger).unwrap();
             std::fs::remove_file(directory.path().join("ledger.json")).unwrap();
+            std::fs::remove_file(directory.path().join("ledger.json.mirror")).unwrap();
             assert!(listed(binary), "the supervisor may start what is good");
             file.save(&ledger).unwrap();
         }
         let other: NodeName = "node-2".parse().unwrap();
         assert!(matches!(file.load(&other), Err(Error::Foreign { .. })));
         std::fs::write(directory.path().join("ledger.json"), b"{").unwrap();
+        assert_eq!(file.load(&name).unwrap(), ledger);
+        std::fs::write(directory.path().join("ledger.json.mirror"), b"{").unwrap();
         assert!(matches!(file.load(&name), Err(Error::Io(_))));
     }
 }

@@ -12,6 +12,7 @@ pub mod install;
 pub mod lock;
 pub mod machine;
 pub mod marker;
+mod mirrored;
 pub mod outgoing;
 pub mod process;
 pub mod program;

@@ -19,7 +19,7 @@ enum Victim {
     Staged,
     /// The only copy of the rollback: the rollback is refused, and the new binary stays.
     Kept,
-    /// Acting on a ledger that cannot be read would be to act on an older one, or a wrong one.
+    /// Its mirror stands in. To act when neither can be read would be to act on an older one, or a wrong one.
     Ledger,
 }
 
@@ -58,10 +58,11 @@ fn play(victim: Victim, place: usize) -> Result<&'static str, String> {
             expect(&job, &laid, "new")
         }
         Victim::Ledger => {
-            let path = file(root.path(), "ledger", "ledger.json");
-            let whole = fs::read(&path).unwrap();
-            // JSON carries no checksum: what still reads as a ledger is told from none by its structure only.
-            fs::write(&path, &whole[..whole.len() * place / PLACES]).unwrap();
+            flip(&file(root.path(), "ledger", "ledger.json"), place);
+            runtime.block_on(job.run(Act::Update, &url))?;
+            for name in ["ledger.json", "ledger.json.mirror"] {
+                flip(&file(root.path(), "ledger", name), place);
+            }
             refused(runtime.block_on(job.run(Act::RollBack, &url)))?;
             expect(&job, &laid, "new")
         }

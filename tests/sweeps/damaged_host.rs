@@ -151,8 +151,8 @@ fn damage(path: &Path, victim: Victim, place: (u64, u64)) {
     let mut bytes = fs::read(path).unwrap();
     let at = usize::try_from(bytes.len() as u64 * place.0 / place.1).unwrap();
     match victim {
-        Victim::Ledger | Victim::Identity => bytes.truncate(at),
-        Victim::Image | Victim::Wal | Victim::Table => bytes[at] ^= 1,
+        Victim::Identity => bytes.truncate(at),
+        Victim::Ledger | Victim::Image | Victim::Wal | Victim::Table => bytes[at] ^= 1,
     }
     fs::write(path, bytes).unwrap();
 }

@@ -129,6 +129,8 @@ impl Job {
     fn note(&self) -> Result<(), String> {
         let file = LedgerFile::new(&self.dir("ledger"), &self.dir("supervisor"));
         let mut ledger = file.load(&"n1".parse().unwrap()).map_err(said)?;
+        // A daemon's first write replaces the files, and later ones overwrite them.
+        file.save(&ledger).map_err(said)?;
         ledger.sequence += 1;
         file.save(&ledger).map_err(said)
     }

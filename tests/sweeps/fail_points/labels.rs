@@ -27,7 +27,7 @@ pub enum Scene {
 
 use Scene::{Behind, FirstServe, Handoff, Init, Join, Restart, Roll, Truncated};
 
-pub const LABELS: [(&str, Scene); 77] = [
+pub const LABELS: [(&str, Scene); 78] = [
     ("vote.before", Handoff),
     ("vote.written", Handoff),
     ("vote.synced", Handoff),
@@ -82,6 +82,7 @@ pub const LABELS: [(&str, Scene); 77] = [
     ("ledger.allowed.after", Roll(1)),
     ("ledger.save.before", Roll(3)),
     ("ledger.save.after", Roll(4)),
+    ("mirrored.written", Roll(3)),
     ("download.created", Roll(1)),
     ("download.whole", Roll(1)),
     ("download.synced", Roll(1)),
