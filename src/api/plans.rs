@@ -108,12 +108,6 @@ pub struct RollBack {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct Restorable {
-    /// The nodes that would go back, and what each one's database called its backup.
-    pub backups: BTreeMap<NodeName, String>,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ShownPlan {
     pub plan: Plan,
     /// Null after a linearizable read.

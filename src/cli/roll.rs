@@ -9,7 +9,7 @@ use super::args::Format;
 use super::exit::{Exit, Failure};
 use super::output;
 use super::restart::{RestartArgs, restart};
-use super::rollback::{restore, rollback};
+use super::rollback::{self, RollbackArgs};
 use super::say::note;
 use super::status::{WIDTH, wrapped};
 use super::strategy::{ReleaseStrategyArgs, given};
@@ -34,13 +34,7 @@ pub enum Verbs {
     /// Start every database anew, one after the other, with its newest settings
     Restart(Box<RestartArgs>),
     /// Take an update back: every node returns to what it ran before
-    Rollback {
-        /// The newest update where absent
-        plan: Option<String>,
-        /// The data go back too, to the backups of `roll --snapshot`: what was written since is lost
-        #[arg(long)]
-        restore: bool,
-    },
+    Rollback(RollbackArgs),
 }
 
 /// What a new plan is about.
@@ -115,11 +109,7 @@ pub(super) async fn run(session: &Session, verbs: Verbs) -> Done {
     match verbs {
         Verbs::Roll(args) => roll(session, *args).await,
         Verbs::Restart(args) => restart(session, *args).await,
-        Verbs::Rollback {
-            plan,
-            restore: true,
-        } => restore(session, plan).await,
-        Verbs::Rollback { plan, .. } => rollback(session, plan).await,
+        Verbs::Rollback(args) => rollback::run(session, args).await,
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use clap::Args;
 use tokio::time::{Instant, sleep};
 
 use super::exit::{Exit, Failure};
@@ -10,17 +11,34 @@ use super::say::note;
 use super::{Done, Session, confirm, watch};
 use crate::api::Nothing;
 use crate::api::plan::PlanStatus;
-use crate::api::plans::{PlanWritten, Restorable, RollBack, ShownPlan, Written};
+use crate::api::plans::{PlanWritten, RollBack, ShownPlan, Written};
 use crate::api::summary::{NewestUpdate, Summary, Verdict};
 use crate::base::duration::told;
 use crate::base::ids::NodeName;
 use crate::base::text::few;
 use crate::client::Error;
 use crate::decision::waiting::{Wait, WaitKind};
+use crate::http::steering::Restorable;
 
 /// How long the way back waits for a host that still works on its node.
 const BUSY_MAX: Duration = Duration::from_secs(300);
 const AGAIN: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Args)]
+pub struct RollbackArgs {
+    /// The newest update where absent
+    plan: Option<String>,
+    /// The data go back too, to the backups of `roll --snapshot`: what was written since is lost
+    #[arg(long)]
+    restore: bool,
+}
+
+pub(super) async fn run(session: &Session, args: RollbackArgs) -> Done {
+    match args.restore {
+        true => restore(session, args.plan).await,
+        false => rollback(session, args.plan).await,
+    }
+}
 
 /// Of a named plan, else of the newest update. Typed again it shows the way back that runs.
 pub(super) async fn rollback(session: &Session, named: Option<String>) -> Done {
@@ -69,7 +87,7 @@ pub(super) async fn rollback(session: &Session, named: Option<String>) -> Done {
 }
 
 /// `rollback --restore`. An update that is still live is cancelled first.
-pub(super) async fn restore(session: &Session, named: Option<String>) -> Done {
+async fn restore(session: &Session, named: Option<String>) -> Done {
     let summary: Summary = session.client.get("/summary").await?;
     let newest = summary.newest_update.as_ref().filter(|_| named.is_none());
     one_is_meant(&summary, newest)?;

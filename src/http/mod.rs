@@ -35,7 +35,7 @@ mod scopes;
 mod seed;
 mod session;
 mod snapshots;
-mod steering;
+pub mod steering;
 mod strategy;
 mod tokens;
 

@@ -174,10 +174,11 @@ fn described(route: &Route, schemas: &Schemas) -> Operation {
 /// How it may fail, besides the ways in which every request may: by a name of what is not there, by what the core
 /// says against a write, by an old revision (in `If-Match` or in the body), by a snapshot that is being taken.
 fn failures(route: &Route) -> &'static [u16] {
+    let is_its_action = |other: &Route| other.method == "POST" && other.path == route.path;
     match route.is_write() {
         true => &[404, 409, 412, 422, 423],
-        // It is refused as the write would be.
-        false if route.path.ends_with("/restore") => &[404, 409, 422],
+        // It says what the action would do, and is refused as that would be.
+        false if route.path.contains('{') && ROUTES.iter().any(is_its_action) => &[404, 409, 422],
         false if route.path.contains('{') => &[404],
         false => &[],
     }

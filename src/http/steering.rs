@@ -1,13 +1,18 @@
 //! What people do to a plan, and to one node of it. A repeated request that changes nothing answers 200 as well.
 
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
 use super::call::{Call, clipped, named_nodes};
 use super::error::Problem;
 use super::kind::Kind;
 use super::route::routes;
 use super::seed::written;
 use super::strategy::changed;
-use crate::api::plans::{self as api, Approve, PlanWritten, Restorable, Resume, RollBack};
-use crate::base::ids::PlanId;
+use crate::api::plans::{self as api, Approve, PlanWritten, Resume, RollBack};
+use crate::base::ids::{NodeName, PlanId};
 use crate::machine::commands::{
     ApprovePlan, CancelPlan, Command, EditPlan, OverrideGate, PausePlan, RestoreBackups,
     ResumePlan, RetryNode, RollBackPlan, SkipNode, restore_backups,
@@ -98,6 +103,12 @@ async fn rollback(call: Call, body: RollBack) -> Result<PlanWritten, Problem> {
     let plan = call.plan()?;
     let nodes = body.nodes.as_deref().map(named_nodes).transpose()?;
     act(&call, plan, RollBackPlan { plan, nodes }).await
+}
+
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub struct Restorable {
+    /// The nodes that would go back, and what each one's database called its backup.
+    pub backups: BTreeMap<NodeName, String>,
 }
 
 async fn restorable(call: Call) -> Result<Restorable, Problem> {
