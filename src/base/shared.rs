@@ -28,7 +28,7 @@ type AllRows<'a, K, V> = iter::FlatMap<
     Rows<'a, K, V>,
     fn(&'a Arc<Group<K, V>>) -> Rows<'a, K, V>,
 >;
-type Each<'a, K, V, T> = iter::Map<AllRows<'a, K, V>, fn(&'a Row<K, V>) -> T>;
+type Each<'a, K, V, T> = iter::Map<Iter<'a, K, V>, fn((&'a K, &'a V)) -> T>;
 type RowsMut<'a, K, V> = slice::IterMut<'a, Row<K, V>>;
 type AllRowsMut<'a, K, V> = iter::FlatMap<
     slice::IterMut<'a, Arc<Group<K, V>>>,
@@ -47,20 +47,25 @@ impl<K, V> Map<K, V> {
         self.0.is_empty()
     }
 
-    pub fn iter(&self) -> Each<'_, K, V, (&K, &V)> {
-        self.rows().map(|row| (&row.0, &row.1))
+    pub fn iter(&self) -> Iter<'_, K, V> {
+        Iter(self.0.iter().flat_map(|group| group.iter()))
     }
 
     pub fn keys(&self) -> Each<'_, K, V, &K> {
-        self.rows().map(|row| &row.0)
+        self.iter().map(|(key, _)| key)
     }
 
     pub fn values(&self) -> Each<'_, K, V, &V> {
-        self.rows().map(|row| &row.1)
+        self.iter().map(|(_, value)| value)
     }
 
-    fn rows(&self) -> AllRows<'_, K, V> {
-        self.0.iter().flat_map(|group| group.iter())
+    /// Every row that may differ from a copy's, in order. Asked the other way round, the same rows are left out.
+    pub fn unshared<'a>(&'a self, copy: &'a Self) -> impl Iterator<Item = (&'a K, &'a V)> {
+        let mut theirs = copy.0.iter();
+        self.0
+            .iter()
+            .filter(move |group| !theirs.next().is_some_and(|other| Arc::ptr_eq(group, other)))
+            .flat_map(|group| group.iter().map(|row| (&row.0, &row.1)))
     }
 
     pub fn clear(&mut self) {
@@ -179,6 +184,25 @@ impl<K: Ord + Clone, V: Clone> Map<K, V> {
     }
 }
 
+/// A type of its own, since a call through a pointer for each row would cost more than most walks do with it.
+#[derive(Debug, Clone)]
+pub struct Iter<'a, K, V>(AllRows<'a, K, V>);
+
+impl<'a, K, V> Iterator for Iter<'a, K, V> {
+    type Item = (&'a K, &'a V);
+
+    #[inline]
+    fn next(&mut self) -> Option<Self::Item> {
+        self.0.next().map(|row| (&row.0, &row.1))
+    }
+}
+
+impl<K, V> DoubleEndedIterator for Iter<'_, K, V> {
+    fn next_back(&mut self) -> Option<Self::Item> {
+        self.0.next_back().map(|row| (&row.0, &row.1))
+    }
+}
+
 /// Finds rows for keys that are asked in rising order: one walk through `rows`, in place of a search for each.
 pub fn in_order<'a, K: Ord + 'a, V>(
     rows: impl IntoIterator<Item = (&'a K, V)>,
@@ -247,7 +271,7 @@ impl<K: Ord + Clone, V: Clone> FromIterator<(K, V)> for Map<K, V> {
 
 impl<'a, K, V> IntoIterator for &'a Map<K, V> {
     type Item = (&'a K, &'a V);
-    type IntoIter = Each<'a, K, V, Self::Item>;
+    type IntoIter = Iter<'a, K, V>;
 
     fn into_iter(self) -> Self::IntoIter {
         self.iter()
@@ -290,6 +314,19 @@ mod tests {
         assert!(
             two.join(&three)
                 .eq(every(6).keys().map(|key| (key, &2, &3)))
+        );
+    }
+
+    #[test]
+    fn one_change_leaves_one_group_unshared() {
+        let before = thousand();
+        let mut now = before.clone();
+        now.remove(&500);
+        let had: Vec<_> = before.unshared(&now).collect();
+        assert!(had.len() <= GROUP_MAX && had.iter().any(|row| *row.0 == 500));
+        assert!(
+            now.unshared(&before)
+                .eq(had.into_iter().filter(|row| *row.0 != 500))
         );
     }
 

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::digest::Digest;
 use crate::base::ids::{Generation, NodeName, PlanId};
+use crate::base::shared::in_order;
 use crate::plans::deadlines::Deadlines;
 use crate::plans::spec::Binary;
 
@@ -97,7 +98,8 @@ impl OthersHealthy {
     /// Up to so many nodes each keeps its line, for whoever reads the journal.
     const LISTED_MAX: usize = 9;
 
-    /// Takes the healthy nodes out of the evidence, but for the one that is `taken`. `all`: the cluster's, in order.
+    /// Takes the healthy nodes out of the evidence, but for the one that is `taken`. `all`: the cluster's. Both are in
+    /// the order of their names.
     pub fn out_of<'a>(
         evidence: &mut Vec<Evidence>,
         taken: &NodeName,
@@ -106,8 +108,11 @@ impl OthersHealthy {
         if evidence.len() <= Self::LISTED_MAX {
             return None;
         }
-        let heard: BTreeSet<&NodeName> = evidence.iter().map(|seen| &seen.node).collect();
-        let unheard = all.filter(|name| !heard.contains(name)).cloned().collect();
+        let mut heard = in_order(evidence.iter().map(|seen| (&seen.node, ())));
+        let unheard = all
+            .filter(move |name| heard(name).is_none())
+            .cloned()
+            .collect();
         let healthy: Vec<Evidence> = evidence
             .extract_if(.., |seen| seen.healthy && seen.node != *taken)
             .collect();

@@ -37,8 +37,9 @@ impl Row for Plan {
             .map_or_else(Map::default, |plan| std::mem::take(&mut plan.nodes));
         let mut changes = vec![(Vec::new(), bare.as_ref().or(now).map(encode).transpose()?)];
         let part = |name: &NodeName| format!("/{name}").into_bytes();
-        let mut written = before.iter().flat_map(|plan| &plan.nodes).peekable();
-        for (name, node) in &nodes {
+        let before = before.map_or_else(Map::default, |plan| plan.nodes.clone());
+        let mut written = before.unshared(&nodes).peekable();
+        for (name, node) in nodes.unshared(&before) {
             // What has not changed is shared with the copy from before.
             if written.next_if(|(_, old)| ptr::eq(*old, node)).is_some() {
                 continue;

@@ -22,14 +22,16 @@ pub(super) fn end(
     let id = plan.id;
     // Mostly it is the one that has just reported.
     let reported = host.and_then(|name| plan.nodes.get(name).zip(state.nodes.get(name)));
-    if reported.is_some_and(|(progress, node)| moves(progress, node))
-        || in_hand(state, plan).is_some()
-    {
+    if reported.is_some_and(|(progress, node)| moves(progress, node)) {
         return Ok(());
     }
     let broken = names(plan, |status| {
         matches!(status, progress::Status::NeedsOperator { .. })
     });
+    let has_more = plan.status == Status::InProgress && !plan.nodes.values().rev().all(is_over);
+    if (has_more && broken.is_empty() && !plan.cancelling) || in_hand(state, plan).is_some() {
+        return Ok(());
+    }
     if !broken.is_empty() && !matches!(plan.status, Status::Paused { .. }) {
         return move_plan(state, context, id, |plan| {
             plan.fail(format!("an operator is needed at {}", few(&broken)))
@@ -45,14 +47,16 @@ pub(super) fn end(
     }
 }
 
+const fn is_over(node: &Progress) -> bool {
+    matches!(
+        node.status,
+        progress::Status::Updated | progress::Status::Skipped { .. }
+    )
+}
+
+/// Every node is over.
 fn end_forward(state: &mut State, context: &mut Context<'_>, plan: &Plan) -> Result<(), Refusal> {
-    let over = |status: &progress::Status| {
-        matches!(
-            status,
-            progress::Status::Updated | progress::Status::Skipped { .. }
-        )
-    };
-    if plan.notice_until_run_ms.is_some() || !plan.nodes.values().all(|node| over(&node.status)) {
+    if plan.notice_until_run_ms.is_some() {
         return Ok(());
     }
     let skipped = names(plan, |status| {
