@@ -198,6 +198,29 @@ on 1 aegis-updates --yes rollback | tail -n 3
 [ "$manager" != systemd ] || on 3 sed -i /^ExecStop=/d /etc/systemd/system/aegis.service
 until_so 60 is_ok
 
+say "an irreversible release goes back to its backups, and the first restore is cut by a loss of power"
+for i in $HOSTS; do
+    on "$i" install /dev/stdin /opt/restore << 'END'
+#!/bin/sh -e
+test -d "/var/lib/aegis/backups/$BACKUP"
+echo begun > /opt/aegis/restore
+until [ -e /opt/aegis/go ]; do sleep 0.2; done
+if pgrep -x aegis-server; then exit 1; fi
+echo done > /opt/aegis/restore
+END
+    on "$i" sed -i '/^\[hooks.named.slow\]/i [hooks]\nrestore = ["/opt/restore"]' /etc/aegis-updates/config.toml
+done
+roll_as "$new" --irreversible --snapshot | tail -n 1
+on 1 aegis-updates --yes rollback --restore > /dev/null 2>&1 &
+one_restores() { for cut in $HOSTS; do on "$cut" test -e /opt/aegis/restore && return; done; }
+until_so 60 one_restores
+lab_cut "$cut" && lab_boot "$cut" && lab_wait "$cut"
+for i in $HOSTS; do on "$i" touch /opt/aegis/go; done
+is_restored() { on "$1" grep -qsx 'done' /opt/aegis/restore; }
+for i in $HOSTS; do until_so 90 is_restored "$i"; done
+until_so 90 is_ok
+on 1 aegis-updates status
+
 say "a package update of the database's file, and all hosts lose their power"
 for i in $HOSTS; do
     on "$i" install /dev/stdin /opt/aegis/next < "${releases[$new]}"
