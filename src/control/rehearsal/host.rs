@@ -200,17 +200,18 @@ impl Stage {
         let peers = self.peers(name);
         let (now_ms, wrong, target) = (self.now_ms, self.wrong, self.target);
         let is_last = wrong == Wrong::LastNeverHealthy && self.is_last(name);
-        let goes_wrong = !self.went_wrong && is_it(wrong, act);
-        self.went_wrong |= goes_wrong;
+        if let Some(failure) = self.fails(name, act) {
+            return Err(failure);
+        }
+        let is_lost =
+            wrong == Wrong::HostLost && matches!(act, Effect::Stop { .. }) && !self.went_wrong;
+        self.went_wrong |= is_lost;
         let Some(host) = self.hosts.get_mut(name) else {
             return Ok(Gave::Nothing);
         };
         let lacks = |what: &str| Failure::new(FailureKind::Lasting, what);
         match act {
             Effect::WaitDrained { .. } | Effect::Flush { .. } | Effect::Check { .. } => {}
-            Effect::Stage { .. } if goes_wrong => {
-                return Err(lacks("its origin gave another file than was asked for"));
-            }
             Effect::Stage { target, .. } => drop(host.files.insert(target.digest)),
             Effect::CheckBackup { digest, .. } if !host.files.contains(digest) => {
                 return Err(lacks("no such backup"));
@@ -238,7 +239,7 @@ impl Stage {
             },
             Effect::Stop { .. } => {
                 host.runs = None;
-                host.is_lost = goes_wrong;
+                host.is_lost = is_lost;
             }
             Effect::Start { digest, .. } => {
                 if host.runs.is_none() {
@@ -257,7 +258,9 @@ impl Stage {
 
     /// What the healthy others say of this host: they heard it after its newest start.
     fn peers(&self, name: &NodeName) -> BTreeMap<String, Option<u64>> {
-        let run = self.hosts.get(name).map_or(0, |host| host.run);
+        let is_unseen = |host: &Host| self.wrong == Wrong::NeverRejoins && host.runs == self.target;
+        let seen = self.hosts.get(name).filter(|host| !is_unseen(host));
+        let run = seen.map_or(0, |host| host.run);
         let heard = Some(u64::from(run));
         let others = self.hosts.iter().filter(|(other, host)| {
             let runs = host.runs.filter(|_| !host.is_lost && *other != name);
@@ -267,14 +270,29 @@ impl Stage {
             .map(|(other, _)| (other.to_string(), heard))
             .collect()
     }
-}
 
-/// What goes wrong there at that effect.
-const fn is_it(wrong: Wrong, act: &Effect) -> bool {
-    match wrong {
-        Wrong::NotFetched => matches!(act, Effect::Stage { .. }),
-        Wrong::HostLost => matches!(act, Effect::Stop { .. }),
-        _ => false,
+    /// On the first host that comes to it, and each time that it tries; the way back works.
+    fn fails(&mut self, name: &NodeName, act: &Effect) -> Option<Failure> {
+        use FailureKind::{DiskFull, Lasting, TimedOut};
+        let (kind, what) = match (self.wrong, act) {
+            (Wrong::NotFetched, Effect::Stage { .. }) => {
+                (Lasting, "its origin gave another file than was asked for")
+            }
+            (Wrong::NotBackedUp, Effect::BackUp { .. }) => (DiskFull, "the disk is full"),
+            (Wrong::NotDrained, Effect::Drain { .. })
+            | (Wrong::NotFlushed, Effect::Flush { .. }) => (Lasting, "the database refused"),
+            (Wrong::NotSwapped, Effect::Swap { .. }) => (Lasting, "its directory is read-only"),
+            (Wrong::NeverStops, Effect::Stop { .. }) => (TimedOut, "it still runs"),
+            (Wrong::NeverStarts, Effect::Start { .. }) => (Lasting, "it ended at once"),
+            _ => return None,
+        };
+        let work = self.hosts.get(name)?.machine.ledger.work.as_ref()?;
+        let is_its_turn = work.intent.granted.is_some() || self.wrong == Wrong::NotFetched;
+        if !is_its_turn || work.goes_back() || work.is_answered() {
+            return None;
+        }
+        let is_first = self.struck.get_or_insert_with(|| name.clone()) == name;
+        is_first.then(|| Failure::new(kind, what))
     }
 }
 

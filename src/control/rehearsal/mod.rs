@@ -32,7 +32,14 @@ const AWAY_MS: u64 = 20_000;
 pub enum Wrong {
     Nothing,
     NotFetched,
+    NotBackedUp,
+    NotDrained,
+    NotFlushed,
+    NotSwapped,
+    NeverStops,
+    NeverStarts,
     NeverHealthy,
+    NeverRejoins,
     DiesLater,
     LastNeverHealthy,
     HostLost,
@@ -68,15 +75,24 @@ struct Stage {
     letters: VecDeque<(NodeName, Letter)>,
     /// It has gone wrong already.
     went_wrong: bool,
+    /// The node on which a step fails.
+    struck: Option<NodeName>,
     /// Nothing is committed until then.
     no_quorum_until_ms: Option<u64>,
 }
 
 impl Wrong {
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 15] = [
         Self::Nothing,
         Self::NotFetched,
+        Self::NotBackedUp,
+        Self::NotDrained,
+        Self::NotFlushed,
+        Self::NotSwapped,
+        Self::NeverStops,
+        Self::NeverStarts,
         Self::NeverHealthy,
+        Self::NeverRejoins,
         Self::DiesLater,
         Self::LastNeverHealthy,
         Self::HostLost,
@@ -89,7 +105,14 @@ impl Wrong {
         match self {
             Self::Nothing => "nothing goes wrong",
             Self::NotFetched => "a host cannot fetch it",
+            Self::NotBackedUp => "no room to keep the old program",
+            Self::NotDrained => "the first node cannot be drained",
+            Self::NotFlushed => "the first node cannot save its data",
+            Self::NotSwapped => "the file cannot be replaced",
+            Self::NeverStops => "the old program does not stop",
+            Self::NeverStarts => "the new program does not start",
             Self::NeverHealthy => "the first node is never healthy",
+            Self::NeverRejoins => "no other node sees the first again",
             Self::DiesLater => "the first node falls ill later",
             Self::LastNeverHealthy => "only the last node is never healthy",
             Self::HostLost => "a host is lost in its restart",
@@ -185,6 +208,7 @@ impl Stage {
             hosts,
             letters: VecDeque::new(),
             went_wrong: false,
+            struck: None,
             no_quorum_until_ms: None,
         };
         let names: Vec<NodeName> = stage.hosts.keys().cloned().collect();

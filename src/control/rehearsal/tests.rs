@@ -26,7 +26,14 @@ fn each_thing_that_goes_wrong_ends_as_the_strategy_says() {
     let usual = [
         "Nothing: Completed, 1.1.0 on 3, 1",
         "NotFetched: Failed, 1.0.0 on 3, 0",
+        "NotBackedUp: Failed, 1.0.0 on 3, 0",
+        "NotDrained: RolledBack, 1.0.0 on 3, 1",
+        "NotFlushed: RolledBack, 1.0.0 on 3, 1",
+        "NotSwapped: RolledBack, 1.0.0 on 3, 1",
+        "NeverStops: RolledBack, 1.0.0 on 3, 1",
+        "NeverStarts: RolledBack, 1.0.0 on 3, 1",
         "NeverHealthy: RolledBack, 1.0.0 on 3, 1",
+        "NeverRejoins: RolledBack, 1.0.0 on 3, 1",
         "DiesLater: RolledBack, 1.0.0 on 3, 1",
         // The others stay on it.
         "LastNeverHealthy: Failed, 1.0.0 on 1 and 1.1.0 on 2, 1",
@@ -42,8 +49,8 @@ fn each_thing_that_goes_wrong_ends_as_the_strategy_says() {
     };
     let ends = ends(&pauses);
     assert_eq!(
-        ends[2],
+        ends[8],
         "NeverHealthy: Paused, 1.0.0 on 2 and 1.1.0 on 1, 1"
     );
-    assert_eq!(ends[7], usual[7]);
+    assert_eq!(ends[14], usual[14]);
 }
