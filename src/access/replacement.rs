@@ -1,9 +1,32 @@
 //! One administrator takes the place of another, by the word of those who approve updates. Each signs it on a machine of
 //! their own, so the one who is replaced has no say in it.
 
-/// What is signed. It counts until an administrator was replaced: `replaced` is how many were before.
-pub fn statement(cluster: &str, old: &str, new: &str, replaced: u64) -> String {
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// One that the approvers have signed, and that waits for its epoch.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[schema(as = AdminReplacement)]
+pub struct Replacement {
+    /// Ids of their tokens.
+    pub old: String,
+    pub new: String,
+    /// The identity epoch from which on the old one's token opens nothing.
+    pub epoch: u64,
+    /// When it was handed in, in Unix milliseconds.
+    pub wall_ms: u64,
+}
+
+/// What is signed. It counts until a replacement was handed in: `replaced` is how many were before.
+pub fn statement(
+    cluster: &str,
+    old: &str,
+    new: &str,
+    replaced: u64,
+    at_epoch: Option<u64>,
+) -> String {
+    let when = at_epoch.map_or_else(String::new, |epoch| format!("at epoch {epoch}\n"));
     format!(
-        "aegis-updates: I replace an administrator\ncluster {cluster}\nold {old}\nnew {new}\nreplaced before {replaced}\n"
+        "aegis-updates: I replace an administrator\ncluster {cluster}\nold {old}\nnew {new}\nreplaced before {replaced}\n{when}"
     )
 }

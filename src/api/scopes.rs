@@ -9,7 +9,9 @@ use crate::base::failure::Class;
 use crate::base::ids::{NodeName, PlanId};
 use crate::machine::standing::{Residency, Standing, Transition, decisive};
 use crate::machine::state::State;
-use crate::scopes;
+use crate::plans::plan::Plan;
+use crate::plans::progress::Status;
+use crate::scopes::{self, RollbackPreference};
 
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -18,6 +20,9 @@ pub struct KeepScope {
     /// Ids of tokens with a key. Each must approve what is rolled there, and nobody else can.
     #[serde(default)]
     pub approvers: BTreeSet<String>,
+    /// Absent: as each plan says.
+    #[serde(default)]
+    pub rollback: Option<RollbackPreference>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -32,13 +37,15 @@ pub struct Scope {
     pub kind: ScopeKind,
     pub nodes: BTreeSet<NodeName>,
     pub approvers: BTreeSet<String>,
+    /// Null: as each plan says.
+    pub rollback: Option<RollbackPreference>,
     /// The versions that run there.
     pub versions: BTreeSet<String>,
     pub residency: Residency,
     pub transition: Transition,
     /// The newest update of these nodes.
     pub plan: Option<PlanId>,
-    /// Why that goes back, or went back.
+    /// Why that failed, goes back or went back.
     pub failure: Option<Class>,
     /// That update is a hard fork: what runs it must not meet what runs an older release.
     pub partition_required: bool,
@@ -64,6 +71,7 @@ impl Scope {
             name,
             nodes,
             approvers,
+            rollback,
         } = scope;
         let Standing {
             residency,
@@ -82,13 +90,29 @@ impl Scope {
             partition_required: update.is_some_and(|plan| plan.strategy.hard_fork),
             nodes: nodes.clone(),
             approvers: approvers.clone(),
+            rollback: *rollback,
             versions: there
                 .filter_map(|node| node.database.version.clone())
                 .collect(),
             residency,
             transition,
             plan: update.map(|plan| plan.id),
-            failure: update.and_then(|plan| Some(plan.turn.as_ref()?.class)),
+            failure: update.and_then(|plan| failure(state, plan)),
         }
     }
+}
+
+fn failure(state: &State, plan: &Plan) -> Option<Class> {
+    let of_a_node = || {
+        plan.nodes.values().find_map(|node| match node.status {
+            Status::Failed { class, .. } | Status::NeedsOperator { class, .. } => Some(class),
+            _ => None,
+        })
+    };
+    let revoked = || {
+        let known = state.quarantine.get(&plan.release.as_ref()?.sha256)?;
+        known.is_revoked().then_some(Class::ReleaseRevoked)
+    };
+    let turned = plan.turn.as_ref().map(|turn| turn.class);
+    turned.or_else(of_a_node).or_else(revoked)
 }

@@ -30,7 +30,7 @@ pub(crate) fn epoch<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error>
     u64::try_from(i64::deserialize(from)?).map_err(D::Error::custom)
 }
 
-fn maybe_epoch<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u64>, D::Error> {
+pub(crate) fn maybe_epoch<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u64>, D::Error> {
     let epoch = Option::<i64>::deserialize(from)?;
     epoch
         .map(u64::try_from)

@@ -8,7 +8,7 @@ use super::exit::{Exit, Failure};
 use super::output::{self, Column, columns};
 use super::say::{data, note};
 use super::{Done, Session, confirm};
-use crate::access::replacement::statement;
+use crate::access::replacement::{Replacement, statement};
 use crate::agent::trust::keys;
 use crate::api;
 use crate::base::base64::Base64;
@@ -36,6 +36,9 @@ pub enum AdminVerb {
         /// Your private key; your token has its public half
         #[arg(long, value_name = "FILE")]
         key: PathBuf,
+        /// Not at once, but when this identity epoch begins (`epoch show`, `epoch advance`)
+        #[arg(long, value_name = "EPOCH")]
+        at_epoch: Option<u64>,
     },
     /// Put one administrator in another's place, with the signatures of most approvers
     Replace {
@@ -45,6 +48,9 @@ pub enum AdminVerb {
         /// What `admin sign` printed; once for each approver
         #[arg(long = "signature", value_name = "SIGNATURE", required = true)]
         signatures: Vec<Base64>,
+        /// As they signed it
+        #[arg(long, value_name = "EPOCH")]
+        at_epoch: Option<u64>,
     },
 }
 
@@ -58,50 +64,59 @@ pub enum EpochVerb {
 
 const EPOCHS: &[Column<Epochs>] = columns![Epochs:
     "cluster" cluster, "identity epoch" identity, "snapshot epoch" snapshot,
-    "administrators" administrators,
+    "administrators" administrators, "to be replaced" replacements as waiting,
 ];
+
+fn waiting(replacements: &[Replacement]) -> String {
+    let told = |one: &Replacement| format!("{} by {} at epoch {}", one.old, one.new, one.epoch);
+    output::cell(&replacements.iter().map(told).collect::<Vec<_>>())
+}
 
 pub async fn run(session: &Session, verbs: Verbs) -> Done {
     let client = &session.client;
     let epochs: Epochs = client.get_confirmed("/epochs").await?;
     match verbs {
-        Verbs::Admin(AdminVerb::Sign { old, new, key }) => {
-            let Epochs {
-                cluster,
-                administrators,
-                replaced,
-                ..
-            } = &epochs;
+        Verbs::Admin(AdminVerb::Sign {
+            old,
+            new,
+            key,
+            at_epoch,
+        }) => {
             // Whoever is to go may have revoked the other one.
-            if !administrators.contains(&old) {
-                let known = administrators.join(", ");
+            if !epochs.administrators.contains(&old) {
+                let known = epochs.administrators.join(", ");
                 let what = format!("`{old}` is no administrator; these are: {known}");
                 return Err(Failure::usage(what));
             }
-            let question = format!("Sign that {new} takes the place of {old} in {cluster}?");
+            let cluster = &epochs.cluster;
+            let flag = at_epoch.map_or_else(String::new, |epoch| format!(" --at-epoch {epoch}"));
+            let when = at_epoch.map_or_else(String::new, |epoch| format!(", at epoch {epoch}"));
+            let question = format!("Sign that {new} takes the place of {old} in {cluster}{when}?");
             confirm::agree(session, &question)?;
-            let message = statement(cluster, &old, &new, *replaced);
+            let message = statement(cluster, &old, &new, epochs.replaced, at_epoch);
             let signature = keys::signature(&key, message.as_bytes()).await;
             data(&Base64::from(signature.map_err(Failure::usage)?).to_string());
-            note!("hand it to whoever types `aegis-updates admin replace`");
+            note!(
+                "hand it to whoever types `aegis-updates admin replace {old} --with {new}{flag}`"
+            );
         }
         Verbs::Admin(AdminVerb::Replace {
             old,
             new,
             signatures,
+            at_epoch,
         }) => {
-            let body = ReplaceAdmin {
-                old: old.clone(),
-                new: new.clone(),
-                signatures,
-            };
-            client
-                .post::<api::Done>("/admins/replacements", &body)
-                .await?;
-            note!("{old} is administrator no more, and {new} is");
-            note!(
-                "tokens that {old} made in the last 7 days ended with it; older ones are good still: `aegis-updates token list`"
-            );
+            replace(
+                session,
+                ReplaceAdmin {
+                    old,
+                    new,
+                    signatures,
+                    at_epoch,
+                },
+                epochs.identity,
+            )
+            .await?;
         }
         Verbs::Epoch(EpochVerb::Show) => {
             output::fields(session.globals.output, &epochs, &epochs, EPOCHS);
@@ -115,4 +130,20 @@ pub async fn run(session: &Session, verbs: Verbs) -> Done {
         }
     }
     Ok(Exit::Reached)
+}
+
+async fn replace(session: &Session, body: ReplaceAdmin, epoch: u64) -> Result<(), Failure> {
+    let (client, old, new) = (&session.client, &body.old, &body.new);
+    client
+        .post::<api::Done>("/admins/replacements", &body)
+        .await?;
+    if let Some(later) = body.at_epoch.filter(|at| *at > epoch) {
+        note!("{old} is administrator until identity epoch {later} begins; this is {epoch}");
+        note!("an administrator begins the next one with `aegis-updates epoch advance`");
+        return Ok(());
+    }
+    note!("{old} is administrator no more, and {new} is");
+    note!("tokens that {old} made in the last 7 days ended with it");
+    note!("older ones are good still: `aegis-updates token list`");
+    Ok(())
 }

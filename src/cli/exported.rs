@@ -10,10 +10,11 @@ use super::exit::Failure;
 use crate::api::journal::{Place, Record};
 use crate::api::records::Records;
 use crate::base::digest::Digest;
-use crate::base::ids::SnapshotId;
+use crate::base::ids::{NodeName, SnapshotId};
 use crate::journal::fact::Fact;
 use crate::machine::state::JournalHead;
 use crate::releases::certificate::is_by;
+use crate::snapshots::statement;
 
 /// What an export holds, each record checked against the one before.
 pub struct Export {
@@ -32,6 +33,7 @@ pub struct Taken {
     pub records: Digest,
     /// Of the record before it: of a file that lacks its end nothing else tells.
     pub chain: Digest,
+    pub signers: Vec<NodeName>,
 }
 
 /// The first line of a backup. An export follows.
@@ -125,12 +127,25 @@ impl Export {
                 self.signed += 1;
             }
             Some(Fact::SnapshotCompleted {
-                snapshot, digest, ..
-            }) => self.snapshots.push(Taken {
                 snapshot,
-                records: digest,
-                chain: self.chain,
-            }),
+                epoch,
+                digest,
+                cluster,
+                signatures,
+                ..
+            }) => {
+                let statement = statement(&cluster, snapshot, epoch, &digest);
+                let mut all = signatures.iter();
+                if let Some((node, _)) = all.find(|(_, signed)| !signed.is_of(&statement)) {
+                    return Err(format!("{node} did not sign snapshot {snapshot}"));
+                }
+                self.snapshots.push(Taken {
+                    snapshot,
+                    records: digest,
+                    chain: self.chain,
+                    signers: signatures.into_keys().collect(),
+                });
+            }
             _ => {}
         }
         self.count += 1;

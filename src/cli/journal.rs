@@ -262,10 +262,19 @@ fn verify(path: &Path) -> Done {
         }
     };
     for Taken {
-        snapshot, chain, ..
+        snapshot,
+        chain,
+        signers,
+        ..
     } in &export.snapshots
     {
         say::data(&format!("snapshot {snapshot} says journal {chain}"));
+        if !signers.is_empty() {
+            say::data(&format!(
+                "  its records are signed by {}",
+                output::cell(signers)
+            ));
+        }
     }
     say::data(&format!(
         "{} records from {} to {}: nothing was changed, and none is missing in between\nchain: {}",

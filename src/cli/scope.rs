@@ -11,6 +11,7 @@ use super::{Done, Session};
 use crate::api;
 use crate::api::scopes::{KeepScope, Scope, Scopes};
 use crate::base::ids::NodeName;
+use crate::scopes::RollbackPreference;
 
 #[derive(Debug, Subcommand)]
 pub enum Verbs {
@@ -33,6 +34,9 @@ pub enum ScopeVerb {
         /// Who must approve what is rolled there, each of them: ids of tokens with a key
         #[arg(long, value_delimiter = ',')]
         approvers: Vec<String>,
+        /// Who takes back a release that fails there, or is revoked; where absent, each plan says it
+        #[arg(long)]
+        rollback: Option<RollbackPreference>,
     },
     /// Let its nodes be like all others
     Remove { name: NodeName },
@@ -42,7 +46,8 @@ const SCOPES: &[Column<Scope>] = columns![Scope:
     "SCOPE" name, "NODES" nodes, "RUNS" versions, "NOW" transition, "APPROVERS" approvers,
 ];
 const SCOPE: &[Column<Scope>] = columns![Scope:
-    "scope" name, "kind" kind, "nodes" nodes, "approvers" approvers, "runs" versions, "newest update" plan,
+    "scope" name, "kind" kind, "nodes" nodes, "approvers" approvers, "rollback" rollback,
+    "runs" versions, "newest update" plan,
     "residency" residency, "transition" transition, "failure" failure, "partition required" partition_required,
 ];
 
@@ -73,11 +78,13 @@ pub async fn run(session: &Session, Verbs::Scope(verb): Verbs) -> Done {
             name,
             nodes,
             approvers,
+            rollback,
         } => {
             let approvers: BTreeSet<String> = approvers.into_iter().collect();
             let body = KeepScope {
                 nodes: nodes.into_iter().collect(),
                 approvers: approvers.clone(),
+                rollback,
             };
             let path = format!("/scopes/{name}");
             client.put::<api::Done>(&path, &body).await?;
@@ -85,6 +92,9 @@ pub async fn run(session: &Session, Verbs::Scope(verb): Verbs) -> Done {
             if !approvers.is_empty() {
                 let names = approvers.into_iter().collect::<Vec<_>>().join(" and ");
                 note!("whatever is rolled there needs the yes of {names}, and of nobody else");
+            }
+            if let Some(rollback) = rollback {
+                note!("{}", rollback.told());
             }
         }
         ScopeVerb::Remove { name } => {

@@ -37,6 +37,7 @@ use crate::base::ids::MemberId;
 use crate::fleet::view::Sample;
 use crate::machine::commands::MoveNode;
 use crate::releases::repository::Repository;
+use crate::snapshots::Signed;
 
 /// A question to the leader is asked again this soon after leadership moved.
 const AGAIN: Duration = Duration::from_millis(50);
@@ -143,6 +144,16 @@ impl MemberService {
 
     pub async fn piece(&self, sha256: Digest, offset: u64) -> Option<Piece> {
         self.local_host.piece(sha256, offset).await
+    }
+
+    /// With this member's key.
+    pub fn sign(&self, statement: &str) -> Option<Signed> {
+        let signed = self.held.keys().credentials.sign(statement.as_bytes());
+        let signed = signed.inspect_err(|error| tracing::error!(%error, "nothing was signed"));
+        signed.ok().map(|(key, signature)| Signed {
+            key: key.into(),
+            signature: signature.into(),
+        })
     }
 
     fn leads(&self) -> bool {

@@ -31,12 +31,15 @@ pub async fn approve(service: Arc<MemberService>, mut stop: watch::Receiver<bool
             let known = state.snapshots.get(&snapshot);
             known.is_none_or(|known| known.found.contains_key(&node))
         };
-        let command = Command::ApproveSnapshot(ApproveSnapshot {
+        let mut approval = ApproveSnapshot {
             snapshot,
             node: node.clone(),
             found: digest,
-        });
-        tell(&service, command, needs_nothing, &stop).await;
+            signed: None,
+        };
+        let statement = approval.statement(&replica.state());
+        approval.signed = statement.and_then(|statement| service.sign(&statement));
+        tell(&service, approval.into(), needs_nothing, &stop).await;
     }
 }
 

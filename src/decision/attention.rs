@@ -367,11 +367,9 @@ fn revoked(state: &State, view: &ClusterView) -> Vec<Wait> {
             .iter()
             .filter(|(_, digest)| **digest == quarantine.sha256);
         let nodes: Vec<&NodeName> = of_it.map(|(name, _)| *name).collect();
-        let brought = leave_revoked::brought(state).and_then(|plan| plan.release.as_ref());
-        let is_left = brought.is_some_and(|release| release.sha256 == quarantine.sha256);
-        let repository = state.repositories.get(&()).filter(|_| is_left);
-        let window = repository.and_then(|repository| repository.window.as_ref());
-        let mut wait = waiting::revoked(quarantine, &nodes, window);
+        let leaving = leave_revoked::leaving(state).filter(|(_, node, _)| nodes.contains(&node));
+        let leaving: Vec<_> = leaving.map(|(_, node, when)| (node, when)).collect();
+        let mut wait = waiting::revoked(quarantine, &nodes, &leaving);
         wait.help = one_version::helps(state, &runs, Some(nodes.first()?));
         let others = "to see what else can be rolled";
         Some(match wait.help.is_empty() {

@@ -1,4 +1,4 @@
-//! What is done though nobody types it, within the hours that an administrator gave and while every node is well: a
+//! What is done though nobody types it, where an administrator asked for that and while every node is well: a
 //! revoked release is left, and the newest signed one rolled.
 
 use crate::base::ids::NodeName;
@@ -10,7 +10,7 @@ use crate::machine::state::State;
 use crate::policy::Reason;
 
 pub fn next(state: &State, view: &ClusterView) -> Option<Command> {
-    let left = leave_revoked::due(state).map(|plan| LeaveRevoked { plan: plan.id });
+    let left = leave_revoked::due(state).map(|(plan, _)| LeaveRevoked { plan: plan.id });
     let rolled = || {
         let sha256 = roll_newest::due(state)?.sha256;
         Some(Command::RollNewest(RollNewest { sha256 }))

@@ -9,6 +9,7 @@ pub use super::wait::{Help, Wait, WaitKind};
 use crate::base::ids::{NodeName, PlanId};
 use crate::base::text::few;
 use crate::fleet::ca_replacement::Phase;
+use crate::machine::commands::leave_revoked::When;
 use crate::plans::gates::BlockedGate;
 use crate::plans::plan::Plan;
 use crate::plans::progress::Step;
@@ -324,16 +325,29 @@ pub fn released(version: &Version, window: Option<&Window>, against: &[Reason]) 
 }
 
 /// `nodes` run it all the same. `window`: in which it is taken back by itself.
-pub fn revoked(quarantine: &Quarantine, nodes: &[&NodeName], window: Option<&Window>) -> Wait {
+pub fn revoked(
+    quarantine: &Quarantine,
+    nodes: &[&NodeName],
+    leaving: &[(NodeName, When<'_>)],
+) -> Wait {
     let names: Vec<&str> = nodes.iter().map(|node| node.as_str()).collect();
     let run = if names.len() == 1 { "runs" } else { "run" };
     let (names, version) = (few(&names), &quarantine.version);
     let detail = format!("{names} {run} {version}, and {quarantine}");
     let wait = Wait::new(WaitKind::NeedsPerson, "revoked", None, detail);
-    match window {
-        Some(window) => wait.then(format!("it is taken back by itself: {window} (UTC)")),
-        None => wait,
-    }
+    let Some((_, first)) = leaving.first() else {
+        return wait;
+    };
+    let along = leaving.iter().filter(|(_, when)| when == first);
+    let along: Vec<&str> = along.map(|(node, _)| node.as_str()).collect();
+    let when = match first {
+        When::AtOnce => "as soon as every node is well".to_owned(),
+        When::Within(window) => format!("{window} (UTC)"),
+    };
+    wait.then(format!(
+        "it is taken back by itself on {}: {when}",
+        few(&along)
+    ))
 }
 
 pub fn disputed(Dispute { version, builder }: &Dispute) -> Wait {

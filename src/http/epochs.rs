@@ -9,6 +9,7 @@ use super::error::Problem;
 use super::parameters::READ;
 use super::route::routes;
 use crate::access::principal::Role;
+use crate::access::replacement::Replacement;
 use crate::access::token::{Permission, Token};
 use crate::api::Done;
 use crate::base::base64::Base64;
@@ -32,6 +33,9 @@ pub struct Epochs {
     pub administrators: Vec<String>,
     /// How many were replaced by the word of the approvers.
     pub replaced: u64,
+    /// Of those, the ones that wait for their epoch.
+    #[serde(default)]
+    pub replacements: Vec<Replacement>,
     pub stale_ms: Option<u64>,
 }
 
@@ -51,6 +55,9 @@ pub struct ReplaceAdmin {
     pub new: String,
     /// Of most approvers. `aegis-updates admin sign` makes them.
     pub signatures: Vec<Base64>,
+    /// The identity epoch from which on it holds, as they signed it; absent: at once.
+    #[serde(default, deserialize_with = "crate::api::snapshots::maybe_epoch")]
+    pub at_epoch: Option<u64>,
 }
 
 async fn list(call: Call) -> Result<Epochs, Problem> {
@@ -63,6 +70,7 @@ async fn list(call: Call) -> Result<Epochs, Problem> {
         snapshot: head.snapshot_epoch,
         administrators: administrators(&reading.state),
         replaced: head.admins_replaced,
+        replacements: head.replacements.clone(),
         stale_ms: reading.stale_ms,
     })
 }
@@ -86,11 +94,13 @@ async fn replace(call: Call, body: ReplaceAdmin) -> Result<Done, Problem> {
         old,
         new,
         signatures,
+        at_epoch,
     } = body;
     let command = commands::ReplaceAdmin {
         old,
         new,
         signatures,
+        at_epoch,
     };
     Ok(call.submit(command).await?.into())
 }

@@ -26,11 +26,16 @@ async fn list(call: Call) -> Result<Scopes, Problem> {
 }
 
 async fn keep(call: Call, body: KeepScope) -> Result<Done, Problem> {
-    let KeepScope { nodes, approvers } = body;
+    let KeepScope {
+        nodes,
+        approvers,
+        rollback,
+    } = body;
     let scope = scopes::Scope {
         name: node_name(call.param("scope"))?,
         nodes,
         approvers,
+        rollback,
     };
     Ok(call.submit(commands::KeepScope { scope }).await?.into())
 }

@@ -1,7 +1,7 @@
 //! What can be recorded: one row a fact, with its fields, the plan and node that it is about, and how people are told. A
 //! fact without one of them does not compile. It says what happened, never what should.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -23,6 +23,8 @@ use crate::plans::progress::Step;
 use crate::plans::spec::{Binary, Kind};
 use crate::plans::window::Window;
 use crate::releases::repository::Versions;
+use crate::scopes::RollbackPreference;
+use crate::snapshots::Signed;
 
 /// How an operator freed a slot; otherwise the host's answer did.
 pub const RELEASED: &str = "released by an operator";
@@ -136,8 +138,12 @@ facts! {
         about () => say!("nothing is rolled for a while: {reason}");
     HoldReleased { of: Vec<String> }
         about () => say!("releases may be rolled again, as far as {} held them up", of.join(" and "));
-    ScopeKept { scope: NodeName, nodes: BTreeSet<NodeName>, approvers: BTreeSet<String> }
-        about () => Some(of_scope(scope, nodes, approvers));
+    ScopeKept {
+        scope: NodeName,
+        nodes: BTreeSet<NodeName>,
+        approvers: BTreeSet<String>,
+        #[serde(default, skip_serializing_if = "Option::is_none")] rollback: Option<RollbackPreference>
+    } about () => Some(of_scope(scope, nodes, approvers, *rollback));
     ScopeDropped { scope: NodeName }
         about () => say!("{scope} is no scope any more");
     VersionRaised { from: version::Cluster, to: version::Cluster }
@@ -242,15 +248,21 @@ facts! {
     /// `keys`: none where it is about all of them.
     CacheInvalidated { keys: Vec<String>, epoch: u64 }
         about () => Some(invalidated(keys, *epoch));
-    SnapshotProposed { snapshot: SnapshotId, epoch: u64, digest: Option<Digest> }
+    SnapshotProposed { snapshot: SnapshotId, epoch: u64, digest: Option<Digest>, #[serde(default)] proposer: String }
         about () => None;
     /// `backup`: as the database calls it.
     DatabaseBackedUp { snapshot: SnapshotId, node: NodeName, backup: String }
         about node => say!("snapshot {snapshot}: the database of {node} made {backup}");
-    /// `digest`: of the records.
-    SnapshotCompleted { snapshot: SnapshotId, epoch: u64, digest: Digest, members: Vec<NodeName> }
-        about () => say!("snapshot {snapshot}: {} hold the same records", names(members));
-    /// After it was complete.
+    /// `digest`: of the records. `signatures`: of a majority of the voters, over `snapshots::statement` of these fields.
+    SnapshotCompleted {
+        snapshot: SnapshotId,
+        epoch: u64,
+        digest: Digest,
+        members: Vec<NodeName>,
+        #[serde(default)] cluster: String,
+        #[serde(default)] signatures: BTreeMap<NodeName, Signed>
+    } about () => say!("snapshot {snapshot}: {} hold the same records", names(members));
+    /// Of a member that holds others, or that answered after it was complete.
     SnapshotCompared { snapshot: SnapshotId, node: NodeName, same: bool }
         about node => match same {
             true => say!("snapshot {snapshot}: {node} holds the same records, too"),
@@ -258,6 +270,8 @@ facts! {
         };
     SnapshotAborted { snapshot: SnapshotId, why: String }
         about () => say!("snapshot {snapshot} was not taken: {why}");
+    AdminReplacementScheduled { old: String, new: String, epoch: u64 }
+        about () => say!("{new} is to be administrator in the place of {old}, from identity epoch {epoch} on");
     /// `epoch`: from which on the old one's token opens nothing.
     AdminReplaced { old: String, new: String, epoch: u64 }
         about () => say!("{new} is administrator in the place of {old}");

@@ -41,7 +41,9 @@ impl Family {
             | Fact::HoldReleased { .. }
             | Fact::ScopeKept { .. }
             | Fact::ScopeDropped { .. } => Self::ReleasePolicy,
-            Fact::AdminReplaced { .. } => Self::AdminReplacement,
+            Fact::AdminReplacementScheduled { .. } | Fact::AdminReplaced { .. } => {
+                Self::AdminReplacement
+            }
             Fact::Permitted { .. } | Fact::Reverted { .. } | Fact::SlotFreed { .. } => {
                 Self::UpgradeExecution
             }

@@ -10,6 +10,7 @@ use crate::fleet::observation::Database;
 use crate::plans::progress::Step;
 use crate::plans::spec::Kind;
 use crate::plans::window::Window;
+use crate::scopes::RollbackPreference;
 
 /// How far a replacement of the cluster's CA is.
 pub const fn followed(phase: Option<Phase>) -> &'static str {
@@ -45,6 +46,7 @@ pub fn of_scope(
     scope: &NodeName,
     nodes: &BTreeSet<NodeName>,
     approvers: &BTreeSet<String>,
+    rollback: Option<RollbackPreference>,
 ) -> String {
     let nodes: Vec<&str> = nodes.iter().map(NodeName::as_str).collect();
     let approvers: Vec<&str> = approvers.iter().map(String::as_str).collect();
@@ -52,7 +54,8 @@ pub fn of_scope(
         true => String::new(),
         false => format!("; {} approve there", approvers.join(" and ")),
     };
-    format!("scope {scope}: {}{by}", nodes.join(", "))
+    let back = rollback.map_or_else(String::new, |rollback| format!("; {}", rollback.told()));
+    format!("scope {scope}: {}{by}{back}", nodes.join(", "))
 }
 
 /// When which releases are rolled with nobody typing it.

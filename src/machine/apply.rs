@@ -1,6 +1,6 @@
 //! `apply`: the clock, the term, the request key, then dispatch. What a command does is in `commands`.
 
-use super::commands::{Apply, Class, Command, Who};
+use super::commands::{Apply, Class, Command, Who, replace_admin};
 use super::edges::move_plan;
 use super::quorum_loss::judge_gap;
 use super::refusal::Refusal;
@@ -122,6 +122,7 @@ pub fn apply_membership(
     };
     if !joint && !state.head.membership.members.iter().eq(members) {
         state.head.identity_epoch += 1;
+        replace_admin::settle(state, &mut context);
     }
     let membership = &mut state.head.membership;
     membership.voters = voters.iter().copied().collect();

@@ -16,6 +16,7 @@ pub mod pending;
 pub mod permits;
 mod plan_row;
 pub mod preconditions;
+pub mod preference;
 pub mod quarantine;
 pub mod quorum_loss;
 pub mod records;

@@ -262,7 +262,7 @@ refusals! {
         "`aegis-updates token list` shows who is administrator";
     #[error("{found} approvers signed that {new} takes the place of {old}, and {needed} must")]
     TooFewSignatures { old: String, new: String, needed: usize, found: usize } = "too_few_signatures", Forbidden, Client,
-        "each types `aegis-updates admin sign {old} --with {new} --key FILE`; then `admin replace` takes what that prints";
+        "each types `aegis-updates admin sign {old} --with {new} --key FILE`; then `admin replace` takes what that prints, with the same `--at-epoch` or none";
     #[error("held up by somebody else: {}", listed(.by))]
     HeldByOthers { by: Vec<String> } = "held_by_others", Conflict, Client,
         "ask them, or end it with `aegis-updates cluster release-hold --all`";

@@ -7,8 +7,10 @@ pub use ending::needs_back;
 use ending::{end, in_hand};
 
 use super::apply::Context;
+use super::commands::replace_admin;
 use super::edges::{fail, move_node, move_plan, turn_by_itself};
 use super::preconditions;
+use super::preference;
 use super::quarantine;
 use super::refusal::Refusal;
 use super::snapshots;
@@ -26,6 +28,7 @@ type Step<'a> = &'a dyn Fn(&mut State, &mut Context<'_>, &Plan) -> Result<(), Re
 
 /// `host`: the entry is this host's, and so says nothing new of any other database.
 pub fn settle(state: &mut State, context: &mut Context<'_>, host: Option<&NodeName>) {
+    replace_admin::settle(state, context);
     for id in state.live_plan_ids() {
         settle_plan(state, context, id, host);
     }
@@ -84,6 +87,13 @@ fn leave_quarantined(
     };
     if is_untouched(state, plan) {
         return move_plan(state, context, plan.id, |plan| plan.fail(why));
+    }
+    if preference::is_manual(state, plan) {
+        return move_plan(state, context, plan.id, |plan| {
+            plan.pause(false)?;
+            plan.detail = Some(why);
+            Ok(())
+        });
     }
     let turn = Turn {
         scope: Scope::All,

@@ -2,13 +2,14 @@
 //! itself, whoever dies meanwhile.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::iter::once;
 
 use super::apply::Context;
 use super::commands::ProposeSnapshot;
 use super::refusal::Refusal;
 use super::state::State;
 use crate::base::digest::Digest;
-use crate::base::ids::{PlanId, SnapshotId};
+use crate::base::ids::{NodeName, PlanId, SnapshotId};
 use crate::base::limits::{
     FENCE_MAX, PLANS_KEPT, RECENT_PLANS_KEPT, ROLLBACK_WINDOW, SNAPSHOT_EVERY_PLANS, SNAPSHOTS_KEPT,
 };
@@ -135,30 +136,49 @@ fn ended(state: &State, snapshot: &Snapshot) -> Option<Status> {
 }
 
 pub fn end(state: &mut State, context: &mut Context<'_>, snapshot: &Snapshot, status: Status) {
-    let (id, epoch) = (snapshot.id, snapshot.epoch);
-    let fact = match &status {
+    match &status {
         Status::Committed { digest, .. } => {
-            state.head.snapshot_epoch = epoch;
+            state.head.snapshot_epoch = snapshot.epoch;
             forget(state);
-            Fact::SnapshotCompleted {
-                snapshot: id,
-                epoch,
-                digest: *digest,
-                members: snapshot.found.keys().cloned().collect(),
-            }
+            context.facts.extend(completed(state, snapshot, *digest));
         }
-        Status::Aborted { why } => Fact::SnapshotAborted {
-            snapshot: id,
+        Status::Aborted { why } => context.facts.push(Fact::SnapshotAborted {
+            snapshot: snapshot.id,
             why: why.clone(),
-        },
+        }),
         Status::Waiting { .. } | Status::Fenced { .. } => return,
-    };
-    context.facts.push(fact);
+    }
     let wall_ms = state.head.clock.wall_ms;
-    if let Some(row) = state.snapshots.get_mut(&id) {
+    if let Some(row) = state.snapshots.get_mut(&snapshot.id) {
         row.status = status;
         row.ended_wall_ms = Some(wall_ms);
+        row.signatures.clear();
     }
+}
+
+/// Who holds these records, and then each who holds others.
+fn completed(state: &State, snapshot: &Snapshot, digest: Digest) -> Vec<Fact> {
+    let holds = |node: &NodeName| snapshot.found.get(node) == Some(&digest);
+    let (members, others): (Vec<_>, Vec<_>) = snapshot.found.keys().cloned().partition(holds);
+    let mut signatures = snapshot.signatures.clone();
+    signatures.retain(|node, _| holds(node));
+    let cluster = state.head.cluster.as_ref();
+    let completed = Fact::SnapshotCompleted {
+        snapshot: snapshot.id,
+        epoch: snapshot.epoch,
+        digest,
+        members,
+        cluster: cluster.map_or_else(String::new, |cluster| cluster.id.clone()),
+        signatures,
+    };
+    let differs = |node| Fact::SnapshotCompared {
+        snapshot: snapshot.id,
+        node,
+        same: false,
+    };
+    once(completed)
+        .chain(others.into_iter().map(differs))
+        .collect()
 }
 
 /// What nobody goes back to any more, and what later snapshots prove as well.

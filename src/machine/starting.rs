@@ -8,6 +8,7 @@ use crate::fleet::node::Node;
 use crate::journal::fact::Fact;
 use crate::machine::apply::Context;
 use crate::machine::edges::{move_node, move_plan};
+use crate::machine::preference;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::State;
 use crate::plans::cost::Cost;
@@ -96,8 +97,10 @@ pub fn start(
     names: &BTreeSet<NodeName>,
 ) -> Result<(), Refusal> {
     let (run_ms, wall_ms) = (state.run_ms(), state.head.clock.wall_ms);
+    let strategy = preference::strategy(state, state.plan(id)?);
     move_plan(state, context, id, |plan| {
         plan.execute()?;
+        plan.strategy = strategy;
         plan.executed_wall_ms = Some(wall_ms);
         Ok(())
     })?;

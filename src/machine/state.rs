@@ -10,6 +10,7 @@ use super::refusal::Refusal;
 use super::submission::RequestKey;
 use super::table::{Row, Rows, Table};
 use crate::access::principal::Principal;
+use crate::access::replacement;
 use crate::access::token::Token;
 use crate::base::digest::Digest;
 use crate::base::ids::{MemberId, NodeName, PlanId, SnapshotId};
@@ -80,6 +81,9 @@ pub struct Head {
     /// Administrators, by the word of the approvers.
     #[serde(default)]
     pub admins_replaced: u64,
+    /// Of those, the ones that wait for their epoch.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub replacements: Vec<replacement::Replacement>,
     /// When the newest snapshot was proposed.
     #[serde(default)]
     pub snapshot_identity_epoch: u64,

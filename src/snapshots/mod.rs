@@ -5,8 +5,10 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::base64::Base64;
 use crate::base::digest::Digest;
 use crate::base::ids::{NodeName, SnapshotId};
+use crate::releases::certificate::is_by;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Snapshot {
@@ -23,6 +25,9 @@ pub struct Snapshot {
     pub ended_wall_ms: Option<u64>,
     /// What the members found.
     pub found: BTreeMap<NodeName, Digest>,
+    /// Of those who answered behind the fence. They go into the journal when it ends.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub signatures: BTreeMap<NodeName, Signed>,
     pub status: Status,
     /// Nodes whose databases make a backup first, and what each called it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -52,6 +57,28 @@ pub enum Status {
     Aborted {
         why: String,
     },
+}
+
+/// A member's signature of a [`statement`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Signed {
+    /// X.509 `SubjectPublicKeyInfo`, DER. Its SHA-256 is what the member is known by since it joined.
+    pub key: Base64,
+    pub signature: Base64,
+}
+
+impl Signed {
+    pub fn is_of(&self, statement: &str) -> bool {
+        let Self { key, signature } = self;
+        is_by(key.as_bytes(), statement.as_bytes(), signature.as_bytes())
+    }
+}
+
+/// What a member signs.
+pub fn statement(cluster: &str, snapshot: SnapshotId, epoch: u64, records: &Digest) -> String {
+    format!(
+        "aegis-updates: I hold these records\ncluster {cluster}\nsnapshot {snapshot}\nepoch {epoch}\nsha256 {records}\n"
+    )
 }
 
 impl Snapshot {

@@ -101,6 +101,46 @@ async fn a_version_is_typed_and_a_revocation_is_heard() {
     let ((rolled, said), ()) = tokio::join!(roll(&cluster, "n3", &["1.3.0"]), staging);
     assert!(!rolled && said.contains("it loses writes"), "{said}");
     assert_eq!(starts(), before);
+    origin.hold(None);
+    each_scope_leaves_as_it_prefers(&cluster, &workshop).await;
+}
+
+/// Active in two scopes: one goes back by itself, the other stays failed until a person says so.
+async fn each_scope_leaves_as_it_prefers(cluster: &Cluster, workshop: &Workshop<'_>) {
+    for (name, nodes, rollback) in [("shop", "n1", "automatic"), ("bank", "n2,n3", "manual")] {
+        let set = [
+            "scope",
+            "set",
+            name,
+            "--nodes",
+            nodes,
+            "--rollback",
+            rollback,
+        ];
+        told(cluster, "n1", &set).await;
+    }
+    workshop.sign("1.4.0").await;
+    let (rolled, said) = roll(cluster, "n2", &["1.4.0"]).await;
+    assert!(rolled && said.contains("until a person types"), "{said}");
+    workshop.revoke("1.4.0").await;
+    let stands = async |wanted: Value| {
+        wait_until(PATIENCE, &format!("scopes are {wanted}"), async || {
+            let read = cluster
+                .api
+                .get("/scopes", PATIENCE)
+                .await
+                .unwrap_or_default();
+            let all = read["scopes"].as_array().into_iter().flatten();
+            let stands = |one: &Value| json!([one["residency"], one["transition"], one["failure"]]);
+            all.map(stands).collect::<Value>() == wanted
+        })
+        .await;
+    };
+    let [stays, left] =
+        ["target_only", "legacy_only"].map(|runs| json!([runs, "idle", "release_revoked"]));
+    stands(json!([stays, left])).await;
+    told(cluster, "n3", &["--yes", "rollback"]).await;
+    stands(json!([left, left])).await;
 }
 
 /// Its hours may be short, and its origin slow.

@@ -193,6 +193,7 @@ pub fn of_several() -> Vec<Command> {
             snapshot,
             node: name(1),
             found: Digest::of(b"records"),
+            signed: None,
         }),
         Command::AbortSnapshot(AbortSnapshot { snapshot }),
         Command::RestoreRecords(RestoreRecords {
@@ -204,6 +205,7 @@ pub fn of_several() -> Vec<Command> {
             old: "x".to_owned(),
             new: "y".to_owned(),
             signatures: Vec::new(),
+            at_epoch: None,
         }),
         Command::AdvanceEpoch(AdvanceEpoch { from: 9_999 }),
         Command::PruneJournal(PruneJournal {
@@ -214,6 +216,7 @@ pub fn of_several() -> Vec<Command> {
                 name: name(2),
                 nodes: [name(2)].into(),
                 approvers: ["nobody".to_owned()].into(),
+                rollback: None,
             },
         }),
         Command::DropScope(DropScope { name: name(2) }),

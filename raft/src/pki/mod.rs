@@ -15,6 +15,7 @@ use std::time::{Duration, SystemTime};
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DnType,
     ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData, SanType,
+    SigningKey,
 };
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, CertificateSigningRequestDer};
@@ -218,6 +219,13 @@ impl Credentials {
             certificate_pem: files::read_required(&dir.join(MEMBER_CERTIFICATE))?,
             key_pem,
         }))
+    }
+
+    /// The member's public key (X.509 `SubjectPublicKeyInfo`, DER), and its signature of `message`.
+    pub fn sign(&self, message: &[u8]) -> Result<(Vec<u8>, Vec<u8>), Error> {
+        let key = KeyPair::from_pem(&self.key_pem).map_err(failed("reading the member's key"))?;
+        let signature = key.sign(message).map_err(failed("signing"))?;
+        Ok((key.subject_public_key_info(), signature))
     }
 
     /// Writes them (0600), the key last, so that a key on disk means that all is there.

@@ -19,6 +19,7 @@ use crate::fleet::view::{ClusterView, Heard, Host};
 use crate::machine::apply::apply;
 use crate::machine::approvals;
 use crate::machine::commands::{Command, ExecutePlan};
+use crate::machine::preference;
 use crate::machine::refusal::Refusal;
 use crate::machine::request::check_request;
 use crate::machine::starting::apart;
@@ -93,6 +94,9 @@ pub fn foreseen(state: &State, view: &ClusterView, spec: &Spec) -> Preview {
     };
     let strategy = &spec.strategy.clone().completed();
     let mut cautions = cautions(state, view, spec.release.as_ref(), strategy);
+    let preferred = preference::for_update(state, spec.nodes.as_ref(), strategy);
+    let preferred = preferred.filter(|_| spec.release.is_some());
+    cautions.extend(preferred.map(|rollback| format!("by its scope, {}", rollback.told())));
     let nodes = order::forward(state, view, strategy.order, &names);
     let leaders = nodes.iter().any(|node| handoff::is_due(state, view, node));
     let plan = tried.plan.and_then(|id| copy.plans.get(&id));

@@ -9,13 +9,16 @@ use crate::machine::apply::Context;
 use crate::machine::commands::{Apply, Who};
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Reply, State};
-use crate::snapshots::Status;
+use crate::snapshots::{Signed, Status, statement};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ApproveSnapshot {
     pub snapshot: SnapshotId,
     pub node: NodeName,
     pub found: Digest,
+    /// Needed where the member's key is on record.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub signed: Option<Signed>,
 }
 
 impl Apply for ApproveSnapshot {
@@ -25,6 +28,7 @@ impl Apply for ApproveSnapshot {
 
     /// Also after its end: who holds other records is found out then, too.
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        self.check_signature(state)?;
         let snapshot = state.snapshots.get_mut(&self.snapshot);
         let snapshot = snapshot.ok_or(Refusal::UnknownSnapshot {
             snapshot: self.snapshot,
@@ -37,6 +41,9 @@ impl Apply for ApproveSnapshot {
             return Ok(Reply::Unchanged);
         }
         snapshot.found.insert(self.node.clone(), self.found);
+        if let Some(signed) = self.signed.clone().filter(|_| snapshot.is_fenced()) {
+            snapshot.signatures.insert(self.node.clone(), signed);
+        }
         if let Status::Committed { digest, .. } = snapshot.status {
             context.facts.push(Fact::SnapshotCompared {
                 snapshot: self.snapshot,
@@ -45,5 +52,32 @@ impl Apply for ApproveSnapshot {
             });
         }
         Ok(Reply::Done)
+    }
+}
+
+impl ApproveSnapshot {
+    /// What its member has to sign; `None` where there is no such snapshot.
+    pub fn statement(&self, state: &State) -> Option<String> {
+        let cluster = &state.head.cluster.as_ref()?.id;
+        let epoch = state.snapshots.get(&self.snapshot)?.epoch;
+        Some(statement(cluster, self.snapshot, epoch, &self.found))
+    }
+
+    /// The leader writes every entry. Without this it could speak for a majority.
+    fn check_signature(&self, state: &State) -> Result<(), Refusal> {
+        let Some(statement) = self.statement(state) else {
+            return Ok(());
+        };
+        let known = state.node(&self.node)?.key;
+        let is_good = self.signed.as_ref().map_or(known.is_none(), |signed| {
+            let key = Digest::of(signed.key.as_bytes());
+            known.is_none_or(|known| known == key) && signed.is_of(&statement)
+        });
+        match is_good {
+            true => Ok(()),
+            false => Err(Refusal::ForeignReport {
+                node: self.node.clone(),
+            }),
+        }
     }
 }

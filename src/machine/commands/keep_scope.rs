@@ -29,6 +29,7 @@ impl Apply for KeepScope {
             name,
             nodes,
             approvers,
+            rollback,
         } = &self.scope;
         if nodes.is_empty() {
             return Err(Refusal::EmptyNodes);
@@ -51,6 +52,7 @@ impl Apply for KeepScope {
             scope: name.clone(),
             nodes: nodes.clone(),
             approvers: approvers.clone(),
+            rollback: *rollback,
         });
         Ok(Reply::Done)
     }

@@ -73,6 +73,7 @@ impl ProposeSnapshot {
             proposed_wall_ms: state.head.clock.wall_ms,
             ended_wall_ms: None,
             found: Default::default(),
+            signatures: Default::default(),
             backups: self
                 .databases
                 .iter()
@@ -87,6 +88,7 @@ impl ProposeSnapshot {
             snapshot: snapshot.id,
             epoch,
             digest: self.expected,
+            proposer: snapshot.proposer.clone(),
         });
         let id = snapshot.id;
         state.snapshots.insert(snapshot);

@@ -1,4 +1,5 @@
-//! The approvers put one administrator in another's place. From this entry on the old one's token opens nothing.
+//! The approvers put one administrator in another's place. From its activation epoch on the old one's token opens nothing;
+//! unless they name a later one, that epoch begins with this entry.
 //!
 //! Whoever is to go hears of it and is an administrator still. She revokes the token of one who signed, makes approvers of
 //! her own, or revokes whoever is to take her place. So what she did to tokens lately, and what those did whom she made
@@ -9,7 +10,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::access::principal::Role;
-use crate::access::replacement::statement;
+use crate::access::replacement::{Replacement, statement};
 use crate::access::token::{Act, Permission, Token};
 use crate::base::base64::Base64;
 use crate::base::limits::OBJECTION_MAX;
@@ -28,6 +29,9 @@ pub struct ReplaceAdmin {
     pub new: String,
     /// Over [`statement`]. Whose they are is found out here.
     pub signatures: Vec<Base64>,
+    /// An identity epoch; `None`, or one that has begun: at once.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub at_epoch: Option<u64>,
 }
 
 /// Whom somebody brought in lately, themselves among them.
@@ -37,10 +41,11 @@ struct Line {
 }
 
 impl Line {
-    fn of(state: &State, old: &str) -> Self {
+    /// `now`: when the replacement was handed in. All that they did since then is late enough.
+    fn of(state: &State, old: &str, now: u64) -> Self {
         let mut line = Self {
             ids: BTreeSet::from([old.to_owned()]),
-            now: state.head.clock.wall_ms,
+            now,
         };
         loop {
             let theirs = state.tokens.values().filter(|token| line.did(&token.made));
@@ -81,7 +86,7 @@ impl Apply for ReplaceAdmin {
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
         let Self { old, new, .. } = self;
-        let line = Line::of(state, old);
+        let line = Line::of(state, old, state.head.clock.wall_ms);
         let admin = |id: &String| {
             let token = state.tokens.get(id);
             token.filter(|token| token.grants == Permission::Role(Role::Admin))
@@ -104,29 +109,50 @@ impl Apply for ReplaceAdmin {
                 found,
             });
         }
-        let ids: Vec<String> = state.tokens.keys().cloned().collect();
-        for id in ids {
-            let Some(token) = state.tokens.get_mut(&id) else {
-                continue;
-            };
-            if line.ids.contains(&id) {
+        state.head.admins_replaced += 1;
+        let is_later = |epoch: &u64| *epoch > state.head.identity_epoch;
+        let epoch = self.at_epoch.filter(is_later).inspect(|&epoch| {
+            let (old, new) = (old.clone(), new.clone());
+            context
+                .facts
+                .push(Fact::AdminReplacementScheduled { old, new, epoch });
+        });
+        state.head.identity_epoch += u64::from(epoch.is_none());
+        state.head.replacements.retain(|known| known.old != *old);
+        state.head.replacements.push(Replacement {
+            old: old.clone(),
+            new: new.clone(),
+            epoch: epoch.unwrap_or(state.head.identity_epoch),
+            wall_ms: line.now,
+        });
+        Ok(Reply::Done)
+    }
+}
+
+/// Carries out those whose epoch has begun, in the entry that began it.
+pub fn settle(state: &mut State, context: &mut Context<'_>) {
+    let now = state.head.identity_epoch;
+    let waiting = &mut state.head.replacements;
+    let due: Vec<Replacement> = waiting.extract_if(.., |one| one.epoch <= now).collect();
+    for Replacement {
+        old,
+        new,
+        epoch,
+        wall_ms,
+    } in due
+    {
+        let line = Line::of(state, &old, wall_ms);
+        for token in state.tokens.values_mut() {
+            if line.ids.contains(&token.id) {
                 token.revoked = true;
             } else if token.revoked && line.did(&token.ended) {
                 (token.revoked, token.ended) = (false, None);
             }
         }
-        state.head.admins_replaced += 1;
-        state.head.identity_epoch += 1;
-        context.facts.push(Fact::AdminReplaced {
-            old: old.clone(),
-            new: new.clone(),
-            epoch: state.head.identity_epoch,
-        });
-        let brought = line.ids.into_iter().filter(|id| id != old);
-        context
-            .facts
-            .extend(brought.map(|id| Fact::TokenRevoked { id }));
-        Ok(Reply::Done)
+        let brought = line.ids.into_iter().filter(|id| *id != old);
+        let revoked: Vec<Fact> = brought.map(|id| Fact::TokenRevoked { id }).collect();
+        context.facts.push(Fact::AdminReplaced { old, new, epoch });
+        context.facts.extend(revoked);
     }
 }
 
@@ -135,7 +161,7 @@ impl ReplaceAdmin {
     fn signed_by(&self, state: &State, keys: &BTreeSet<&Base64>) -> Result<usize, Refusal> {
         let cluster = state.head.cluster.as_ref().ok_or(Refusal::NotFormed)?;
         let replaced = state.head.admins_replaced;
-        let message = statement(&cluster.id, &self.old, &self.new, replaced);
+        let message = statement(&cluster.id, &self.old, &self.new, replaced, self.at_epoch);
         let signed = |key: &&&Base64| {
             let mut signatures = self.signatures.iter();
             signatures.any(|one| is_by(key.as_bytes(), message.as_bytes(), one.as_bytes()))

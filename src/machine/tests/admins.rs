@@ -8,9 +8,13 @@ use crate::access::replacement::statement;
 use crate::access::token::Permission;
 use crate::base::base64::Base64;
 use crate::base::digest::Digest;
+use crate::base::ids::MemberId;
+use crate::base::limits::OBJECTION_MAX;
+use crate::machine::apply::apply_membership;
 use crate::machine::commands::{AdvanceEpoch, Command, CreateToken, ReplaceAdmin, RevokeToken};
 use crate::machine::refusal::Refusal;
 use crate::machine::state::Reply;
+use crate::machine::submission::Position;
 
 fn key(number: u8) -> Ed25519KeyPair {
     Ed25519KeyPair::from_seed_unchecked(&[number; 32]).unwrap()
@@ -41,17 +45,36 @@ fn cluster() -> Log {
 }
 
 fn signed(log: &Log, by: u8) -> Base64 {
+    signed_for(log, by, None)
+}
+
+fn signed_for(log: &Log, by: u8, at_epoch: Option<u64>) -> Base64 {
     let cluster = log.state.head.cluster.as_ref().unwrap();
-    let message = statement(&cluster.id, "old", "new", log.state.head.admins_replaced);
+    let message = statement(
+        &cluster.id,
+        "old",
+        "new",
+        log.state.head.admins_replaced,
+        at_epoch,
+    );
     key(by).sign(message.as_bytes()).as_ref().to_vec().into()
 }
 
 fn replace(log: &mut Log, signatures: Vec<Base64>) -> Result<Reply, Refusal> {
+    replace_at(log, signatures, None)
+}
+
+fn replace_at(
+    log: &mut Log,
+    signatures: Vec<Base64>,
+    at_epoch: Option<u64>,
+) -> Result<Reply, Refusal> {
     let (old, new) = ("old".to_owned(), "new".to_owned());
     log.order(Command::ReplaceAdmin(ReplaceAdmin {
         old,
         new,
         signatures,
+        at_epoch,
     }))
 }
 
@@ -124,4 +147,41 @@ fn what_she_does_against_it_counts_for_nothing_and_is_undone() {
         again,
         Err(Refusal::TooFewSignatures { found: 0, .. })
     ));
+}
+
+#[test]
+fn a_later_epoch_is_waited_for_whatever_begins_it_and_however_long_that_takes() {
+    let mut log = cluster();
+    let from = log.state.head.identity_epoch;
+    let at = Some(from + 3);
+    let signatures = vec![signed_for(&log, 2, at), signed_for(&log, 3, at)];
+    for other in [None, Some(from + 4)] {
+        let refused = replace_at(&mut log, signatures.clone(), other);
+        assert!(matches!(
+            refused,
+            Err(Refusal::TooFewSignatures { found: 0, .. })
+        ));
+    }
+    replace_at(&mut log, signatures, at).unwrap();
+    let (id, role) = ("old".to_owned(), Role::Admin);
+    let objects = RevokeToken {
+        id: "new".to_owned(),
+    };
+    log.enter(Principal::Token { id, role }, objects.into())
+        .unwrap();
+    log.state.head.clock.wall_ms += 2 * OBJECTION_MAX.0;
+    log.order(AdvanceEpoch { from: from + 1 }.into()).unwrap();
+    let revoked = |log: &Log| ["old", "new"].map(|id| log.state.tokens[id].revoked);
+    assert_eq!(revoked(&log), [false, true]);
+
+    let position = Position {
+        index: log.state.head.applied + 1,
+        term: log.state.head.term.number,
+        leader: MemberId(1),
+    };
+    let two = [MemberId(1), MemberId(2)];
+    apply_membership(&mut log.state, position, &two, &two, false);
+    assert_eq!(Some(log.state.head.identity_epoch), at);
+    assert_eq!(revoked(&log), [true, false]);
+    assert_eq!(log.state.head.replacements, []);
 }

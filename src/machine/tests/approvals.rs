@@ -163,6 +163,7 @@ fn in_a_scope_its_approvers_decide() {
                 name: "payments".parse().unwrap(),
                 nodes: nodes.iter().map(|number| name(*number)).collect(),
                 approvers: [approver.to_owned()].into(),
+                rollback: None,
             },
         })
     };

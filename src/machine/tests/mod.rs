@@ -17,6 +17,7 @@ mod permits;
 #[cfg(test)]
 mod preconditions;
 
+mod preference;
 mod quarantine;
 
 mod reports;

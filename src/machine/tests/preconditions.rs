@@ -30,6 +30,7 @@ fn members_agree(log: &mut Log) {
                 snapshot,
                 node,
                 found,
+                signed: None,
             }
             .into(),
         )

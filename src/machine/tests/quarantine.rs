@@ -43,7 +43,7 @@ fn ended_for(class: Class) -> Log {
     log
 }
 
-fn fails(log: &mut Log, class: Class) {
+pub fn fails(log: &mut Log, class: Class) {
     log.works(3);
     let database = &mut log.node(3).database;
     *database = healthy(new());
@@ -57,7 +57,7 @@ fn fails(log: &mut Log, class: Class) {
 }
 
 /// Since before the plan, as in a log that was read from the beginning.
-fn trusted(log: &mut Log) -> Repository {
+pub fn trusted(log: &mut Log) -> Repository {
     let repository = Repository {
         url: format!("{ALLOWED}releases"),
         product: "aegis-server".to_owned(),
@@ -70,7 +70,7 @@ fn trusted(log: &mut Log) -> Repository {
     repository
 }
 
-fn revoke(log: &mut Log, version: u64) -> Result<Reply, Refusal> {
+pub fn revoke(log: &mut Log, version: u64) -> Result<Reply, Refusal> {
     let revocation = Revocation {
         version: "1.1.0".to_owned(),
         reason: "it loses writes".to_owned(),

@@ -1,10 +1,13 @@
 //! A snapshot from its proposal to its end, one thing in its way at a time.
 
+use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair as _};
+
 use super::rig::{Log, PLAN, execute, name, spec};
 use crate::base::digest::Digest;
 use crate::base::ids::SnapshotId;
 use crate::base::limits::{FENCE_MAX, FLOORS_MAX, SNAPSHOT_WAIT_MAX};
 use crate::fleet::node::Slot;
+use crate::journal::fact::Fact;
 use crate::machine::commands::{
     AbortSnapshot, AdvanceEpoch, ApproveSnapshot, ChangeSettings, Command, InvalidateCache,
     ProposeSnapshot, PruneJournal, Tick,
@@ -14,7 +17,7 @@ use crate::machine::refusal::Refusal;
 use crate::machine::snapshots::{begun_at, fence};
 use crate::machine::state::Reply;
 use crate::plans::strategy::Strategy;
-use crate::snapshots::{Snapshot, Status};
+use crate::snapshots::{Signed, Snapshot, Status};
 
 fn propose(log: &mut Log, expected: Option<Digest>) -> SnapshotId {
     let propose = ProposeSnapshot {
@@ -34,6 +37,7 @@ fn found(log: &mut Log, snapshot: SnapshotId, member: u64, found: Digest) {
         snapshot,
         node,
         found,
+        signed: None,
     };
     log.member_says(member, Command::ApproveSnapshot(approve))
         .unwrap();
@@ -204,4 +208,60 @@ fn one_is_taken_by_itself_after_as_many_epochs_as_the_cluster_says() {
     assert_eq!(taken(Some(2)), Some(2));
     assert_eq!(taken(Some(0)), None);
     assert_eq!(taken(None), Some(100));
+}
+
+#[test]
+fn a_member_approves_with_its_own_key_and_the_journal_has_those_who_agree() {
+    let mut log = Log::of(3);
+    let key = |number| Ed25519KeyPair::from_seed_unchecked(&[number; 32]).unwrap();
+    for number in 1..=3 {
+        log.node(number.into()).key = Some(Digest::of(key(number).public_key().as_ref()));
+    }
+    let snapshot = propose(&mut log, None);
+    let (right, wrong) = (records(&log.state).unwrap(), Digest::of(b"a flipped bit"));
+    let approval = |log: &Log, number: u8, by: u8, found| {
+        let mut approval = ApproveSnapshot {
+            snapshot,
+            node: name(number.into()),
+            found,
+            signed: None,
+        };
+        let statement = approval.statement(&log.state).unwrap();
+        approval.signed = Some(Signed {
+            key: key(by).public_key().as_ref().to_vec().into(),
+            signature: key(by).sign(statement.as_bytes()).as_ref().to_vec().into(),
+        });
+        approval
+    };
+    let unsigned = ApproveSnapshot {
+        signed: None,
+        ..approval(&log, 2, 2, right)
+    };
+    let changed = ApproveSnapshot {
+        found: wrong,
+        ..approval(&log, 2, 2, right)
+    };
+    for forged in [unsigned, changed, approval(&log, 2, 1, right)] {
+        let refused = log.refuses(2, forged.into());
+        assert!(matches!(refused, Some(Refusal::ForeignReport { .. })));
+    }
+    for (number, found) in [(3, wrong), (1, right), (2, right)] {
+        let approval = approval(&log, number, number, found);
+        log.member_says(number.into(), approval.into()).unwrap();
+    }
+    let [
+        Fact::SnapshotCompleted {
+            members,
+            signatures,
+            ..
+        },
+        Fact::SnapshotCompared {
+            node, same: false, ..
+        },
+    ] = &log.facts[..]
+    else {
+        panic!("{:?}", log.facts);
+    };
+    assert_eq!((&members[..], node), (&[name(1), name(2)][..], &name(3)));
+    assert!(signatures.keys().eq(members));
 }

@@ -122,6 +122,7 @@ impl World {
             snapshot,
             node,
             found,
+            signed: None,
         });
         self.append(leader, Principal::Member { member: id }, None, command);
     }

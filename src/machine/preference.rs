@@ -1,0 +1,48 @@
+//! What the scopes of some nodes say about going back. It counts before a plan's own strategy: whoever owns the nodes
+//! decides that, not whoever makes the plan.
+
+use std::collections::BTreeSet;
+
+use super::state::State;
+use crate::base::ids::NodeName;
+use crate::plans::plan::Plan;
+use crate::plans::strategy::{OnNodeFailure, OnQuorumLoss, Strategy};
+use crate::scopes::RollbackPreference;
+
+/// Of the scopes that have one of the nodes which are meant.
+pub fn of(state: &State, is_meant: impl Fn(&NodeName) -> bool) -> Option<RollbackPreference> {
+    let scopes = state.scopes.values();
+    let touched = scopes.filter(|scope| scope.nodes.iter().any(&is_meant));
+    touched.filter_map(|scope| scope.rollback).max()
+}
+
+/// `nodes`: all, where there are none. Half of a hard fork is no place to wait for a person, so that always goes back.
+pub fn for_update(
+    state: &State,
+    nodes: Option<&BTreeSet<NodeName>>,
+    strategy: &Strategy,
+) -> Option<RollbackPreference> {
+    let is_meant = |name: &NodeName| nodes.is_none_or(|nodes| nodes.contains(name));
+    of(state, is_meant).filter(|_| !strategy.hard_fork)
+}
+
+pub fn is_manual(state: &State, plan: &Plan) -> bool {
+    for_update(state, plan.asked_nodes.as_ref(), &plan.strategy) == Some(RollbackPreference::Manual)
+}
+
+/// The strategy with which this plan begins.
+pub fn strategy(state: &State, plan: &Plan) -> Strategy {
+    let preference = for_update(state, plan.asked_nodes.as_ref(), &plan.strategy);
+    let (on_node_failure, on_quorum_loss) = match preference.filter(|_| plan.is_update()) {
+        None => return plan.strategy.clone(),
+        Some(RollbackPreference::Automatic) => {
+            (OnNodeFailure::RollbackAll, OnQuorumLoss::RollbackAll)
+        }
+        Some(RollbackPreference::Manual) => (OnNodeFailure::Pause, OnQuorumLoss::Pause),
+    };
+    Strategy {
+        on_node_failure,
+        on_quorum_loss,
+        ..plan.strategy.clone()
+    }
+}
