@@ -36,11 +36,11 @@ async fn commits() {
     for writers in WRITERS {
         let ours = (0..writers).map(|writer| {
             let service = group.members[leader].member_service.clone();
+            let key = format!("{writer:0>BYTES$}");
             move || {
-                let service = service.clone();
+                let (service, keys) = (service.clone(), vec![key.clone()]);
                 async move {
                     let epoch = NUMBER.fetch_add(1, Ordering::Relaxed);
-                    let keys = vec![format!("{writer:0>BYTES$}")];
                     let write = Command::InvalidateCache(InvalidateCache { keys, epoch });
                     let written = service.submit(super::calls::client(write)).await;
                     assert_eq!(written.unwrap(), Reply::Done);

@@ -11,7 +11,9 @@ use aegis_updates::control::snapshots;
 use aegis_updates::decision::decide::decide;
 use aegis_updates::fleet::intent::{Permit, PermitKind};
 use aegis_updates::fleet::observation::{Answer, Database, Observation, Rejoin, Report};
-use aegis_updates::machine::commands::{AcceptPermit, CancelPlan, Command, ExecutePlan, Tick};
+use aegis_updates::machine::commands::{
+    AcceptPermit, CancelPlan, ChangeSettings, Command, ExecutePlan, Tick,
+};
 use aegis_updates::machine::snapshots::fence;
 use aegis_updates::plans::plan::Status;
 use aegis_updates::plans::progress::Step;
@@ -22,7 +24,7 @@ use tokio::time::{Instant, sleep};
 
 use super::http::Ask;
 use super::rig::{ME, Rig};
-use super::scene::{PLAN, healthy, old, secret_of, spec, submission};
+use super::scene::{healthy, old, secret_of, spec, submission};
 
 const STEPS: [Step; 7] = [
     Step::BackingUp,
@@ -33,6 +35,7 @@ const STEPS: [Step; 7] = [
     Step::Rejoining,
     Step::Soaking,
 ];
+const NODES: u64 = 1_000;
 const SECOND: Duration = Duration::from_secs(1);
 
 struct Roll {
@@ -46,8 +49,18 @@ struct Roll {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "a measurement: `cargo xtask bench`"]
 async fn nodes() {
-    for nodes in [10, 1_000] {
-        let (bytes, cpu_ms) = Roll::of(nodes, Duration::ZERO).await.play().await;
+    for nodes in [10, NODES] {
+        // As many nodes in all: one roll of ten is over before the store has once written its tables.
+        let mut roll = Roll::of(nodes, Duration::ZERO).await;
+        let began = cpu_ms();
+        for _ in 0..NODES / nodes {
+            roll.play().await;
+        }
+        let (bytes, cpu_ms) = (
+            roll.log_bytes / NODES as usize,
+            (cpu_ms() - began) / NODES as f64,
+        );
+        roll.rig.end().await;
         println!("measure growth: bytes_{nodes}={bytes} cpu_ms_{nodes}={cpu_ms:.2}");
     }
 }
@@ -57,13 +70,14 @@ async fn nodes() {
 #[ignore = "an hour: `cargo xtask measure crowd`"]
 async fn an_hour_with_a_thousand_nodes() {
     let minutes = std::env::var("MINUTES").map_or(60, |minutes| minutes.parse().unwrap());
-    let roll = Roll::of(1_000, SECOND * 60 * minutes / 1_000 / STEPS.len() as u32).await;
+    let mut roll = Roll::of(1_000, SECOND * 60 * minutes / 1_000 / STEPS.len() as u32).await;
     println!(
         "http://{} with the token {}",
         roll.rig.api,
         secret_of(Role::Operator)
     );
     roll.play().await;
+    roll.rig.end().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -108,6 +122,12 @@ async fn history() {
 impl Roll {
     async fn of(nodes: u64, pace: Duration) -> Self {
         let rig = Rig::of(nodes).await;
+        // Nobody approves one here.
+        let no_snapshots = ChangeSettings {
+            snapshot_every: Some(0),
+            ..ChangeSettings::default()
+        };
+        rig.must(ME, no_snapshots.into()).await;
         rig.hear();
         Self {
             rig,
@@ -117,12 +137,22 @@ impl Roll {
         }
     }
 
-    /// Bytes of the log and milliseconds of a core, for each node.
-    async fn play(mut self) -> (usize, f64) {
+    async fn play(&mut self) {
         let names: Vec<NodeName> = self.rig.state().nodes.keys().cloned().collect();
-        let began = cpu_ms();
         self.rig.create(spec(None, Strategy::default())).await;
-        self.rig.execute().await;
+        let plan = PlanId(self.rig.state().head.next_plan);
+        let (revision, basis) = (None, None);
+        self.rig
+            .must(
+                ME,
+                ExecutePlan {
+                    plan,
+                    revision,
+                    basis,
+                }
+                .into(),
+            )
+            .await;
         for name in &names {
             let (rollback_target, answer) = (old(), Answer::Staged);
             self.report(name, healthy(), Report::Preflight { rollback_target })
@@ -150,10 +180,7 @@ impl Roll {
             self.put(ME, grant.into()).await;
             self.update(&name).await;
         }
-        let cpu_ms = cpu_ms() - began;
-        assert_eq!(self.rig.state().plans[&PLAN].status, Status::Completed);
-        self.rig.end().await;
-        (self.log_bytes / names.len(), cpu_ms / names.len() as f64)
+        assert_eq!(self.rig.state().plans[&plan].status, Status::Completed);
     }
 
     async fn update(&mut self, name: &NodeName) {
