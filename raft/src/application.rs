@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use hyper::body::Bytes;
 use serde::{Deserialize, Serialize};
 
 /// A deterministic state machine held in memory.
@@ -61,22 +62,23 @@ pub struct Payload {
     /// Set on the entry with which a leader opens its term, so that the store can leave such entries
     /// out of "the newest entry that is not a term's first" without decoding the payload.
     pub opening: bool,
+    /// Shared by the log's tail, each follower's request and whoever applies it.
     #[serde(with = "crate::encoding::bytes")]
-    pub bytes: Vec<u8>,
+    pub bytes: Bytes,
 }
 
 impl Payload {
     pub fn new(bytes: Vec<u8>) -> Self {
         Self {
             opening: false,
-            bytes,
+            bytes: bytes.into(),
         }
     }
 
     pub fn opening(bytes: Vec<u8>) -> Self {
         Self {
             opening: true,
-            bytes,
+            bytes: bytes.into(),
         }
     }
 }

@@ -15,9 +15,16 @@ const USUAL_BYTES: usize = 1_000;
 
 /// Encodes with field names.
 pub(crate) fn encode<T: Serialize>(value: &T) -> io::Result<Vec<u8>> {
-    let mut bytes = Vec::with_capacity(USUAL_BYTES);
-    rmp_serde::encode::write_named(&mut bytes, value).map_err(io::Error::other)?;
+    let mut bytes = Vec::new();
+    encode_over(&mut bytes, value)?;
     Ok(bytes)
+}
+
+/// As [`encode`], in the place of what the buffer held.
+pub(crate) fn encode_over<T: Serialize>(bytes: &mut Vec<u8>, value: &T) -> io::Result<()> {
+    bytes.clear();
+    bytes.reserve(USUAL_BYTES);
+    rmp_serde::encode::write_named(bytes, value).map_err(io::Error::other)
 }
 
 /// Decodes what [`encode`] wrote; `what` names the record in the error.
@@ -43,10 +50,10 @@ pub(crate) mod bytes {
         serializer.serialize_bytes(bytes)
     }
 
-    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>, T: From<Vec<u8>>>(
         deserializer: D,
-    ) -> Result<Vec<u8>, D::Error> {
-        deserializer.deserialize_byte_buf(Bytes)
+    ) -> Result<T, D::Error> {
+        deserializer.deserialize_byte_buf(Bytes).map(T::from)
     }
 
     struct Bytes;

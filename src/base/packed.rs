@@ -5,6 +5,9 @@ use serde::de::DeserializeOwned;
 
 use super::limits::NESTING_MAX;
 
+/// Room for most rows, records and entries. A buffer that grows from nothing is copied six times on its way there.
+pub const USUAL_BYTES: usize = 1_000;
+
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, rmp_serde::decode::Error> {
     let mut reader = rmp_serde::Deserializer::from_read_ref(bytes);
     reader.set_max_depth(NESTING_MAX);

@@ -14,7 +14,7 @@ use super::recent::Recent;
 use super::service::{Fenced, Place};
 use crate::base::digest::Digest;
 use crate::base::ids::{MemberId, SnapshotId};
-use crate::base::packed;
+use crate::base::packed::{self, USUAL_BYTES};
 use crate::base::version;
 use crate::journal::record::Record;
 use crate::machine::state::{Reply, State};
@@ -85,7 +85,7 @@ impl Published {
             .clone()
     }
 
-    /// Wakes after each applied entry.
+    /// Wakes when entries were applied.
     pub fn watch(&self) -> watch::Receiver<Newest> {
         self.newest.subscribe()
     }
@@ -124,13 +124,22 @@ impl Published {
         *self.recent.lock().unwrap_or_else(PoisonError::into_inner) =
             Recent::after_entry(state.head.journal.last_index);
         *self.state.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(state);
-        self.tell(index);
+        self.note(index);
+        self.wake();
     }
 
-    fn tell(&self, index: u64) {
+    /// Whoever looks sees it; nobody is woken.
+    fn note(&self, index: u64) {
         let at = Instant::now();
-        self.newest.send_replace(Newest { index, at });
-        self.index.send_replace(index);
+        self.newest.send_if_modified(|newest| {
+            *newest = Newest { index, at };
+            false
+        });
+    }
+
+    fn wake(&self) {
+        self.newest.send_modify(|_| {});
+        self.index.send_replace(self.newest().index);
     }
 }
 
@@ -203,8 +212,7 @@ impl Application for Machine {
         let journal_from = (first > pruned + 1).then(|| Record::key(first, 0));
         // Before the state can be seen: whoever finds a plan ended there looks for the records of its end.
         self.published.remember(facts);
-        drop(published);
-        self.published.tell(entry.index);
+        self.published.note(entry.index);
         Applied {
             reply,
             rows,
@@ -226,6 +234,9 @@ impl Application for Machine {
             self.fatal.trip(error);
             Vec::new()
         });
+        drop(published);
+        // Once for all entries of a batch: whoever is woken reads the state, and would hold up the next of them.
+        self.published.wake();
         let application = |(key, value)| Row {
             column: Column::Application,
             key,
@@ -259,18 +270,21 @@ fn apply_payload(
 }
 
 fn journal_row(record: &Record) -> Row {
+    let mut value = Vec::with_capacity(USUAL_BYTES);
+    // A record is plain data with text keys, which JSON always holds; a row that could not be
+    // written would still keep its place.
+    let _ = serde_json::to_writer(&mut value, record);
     Row {
         column: Column::Journal,
         key: Record::key(record.index, record.ordinal),
-        // A record is plain data with text keys, which JSON always holds; a row that could not be
-        // written would still keep its place.
-        value: Some(serde_json::to_vec(record).unwrap_or_default()),
+        value: Some(value),
     }
 }
 
 /// What goes into the log for a submission.
 pub fn encode_submission(submission: &Submission) -> Result<Vec<u8>, rmp_serde::encode::Error> {
-    let mut bytes = vec![LAYOUT];
+    let mut bytes = Vec::with_capacity(USUAL_BYTES);
+    bytes.push(LAYOUT);
     rmp_serde::encode::write_named(&mut bytes, submission)?;
     Ok(bytes)
 }

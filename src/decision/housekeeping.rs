@@ -17,7 +17,7 @@ use crate::plans::strategy::Strategy;
 /// A node before its boundary whose plan does not want it taken any more is put back.
 pub fn revert(state: &State) -> Option<Command> {
     let unwanted = |node: &&Node| {
-        let Some(intent) = &node.intent else {
+        let Some(intent) = node.intent.as_ref().filter(|_| node.answered.is_none()) else {
             return false;
         };
         let plan = state.plans.get(&intent.plan);
@@ -29,7 +29,7 @@ pub fn revert(state: &State) -> Option<Command> {
                 .is_some_and(|plan| plan.status.is_live() && in_motion(plan, node, &intent.goal)),
             Goal::Stage { .. } | Goal::Revert => true,
         };
-        !wanted && node.answered.is_none() && !node.past_boundary()
+        !wanted && !node.past_boundary()
     };
     let node = state.nodes.values().find(unwanted)?;
     Some(Command::RevertNode(RevertNode {

@@ -1,10 +1,10 @@
 //! A fact with its place, times, actor and reason, chained to the one before it.
 
 use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha256};
 
 use super::fact::Fact;
 use crate::base::digest::Digest;
+use crate::base::packed::USUAL_BYTES;
 
 /// `F` is another form of the fact where this program may be older than it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,9 +26,7 @@ pub struct Record<F = Fact> {
 impl Record {
     /// The row key in the journal column: big-endian, so that key order is journal order.
     pub fn key(index: u64, ordinal: u32) -> Vec<u8> {
-        let mut key = index.to_be_bytes().to_vec();
-        key.extend_from_slice(&ordinal.to_be_bytes());
-        key
+        [&index.to_be_bytes()[..], &ordinal.to_be_bytes()].concat()
     }
 }
 
@@ -57,10 +55,11 @@ impl<F: Serialize> Record<F> {
             reason,
             serde_json::json!(fact),
         );
-        let mut hasher = Sha256::new_with_prefix(previous.as_bytes());
-        // Neither numbers, texts and values nor a hasher can fail.
-        let _ = serde_json::to_writer(&mut hasher, &body);
-        Digest::from_bytes(hasher.finalize().into())
+        let mut bytes = Vec::with_capacity(USUAL_BYTES);
+        bytes.extend_from_slice(previous.as_bytes());
+        // Numbers, texts and values cannot fail.
+        let _ = serde_json::to_writer(&mut bytes, &body);
+        Digest::of(&bytes)
     }
 }
 

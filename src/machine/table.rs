@@ -215,11 +215,14 @@ fn below<R: Row>(key: &R::Key, changes: Vec<Change>) -> impl Iterator<Item = Cha
 }
 
 fn stored_key<R: Row>(key: &R::Key) -> Vec<u8> {
-    format!("{}/{}", R::KIND, R::name(key)).into_bytes()
+    [R::KIND, "/", &R::name(key)].concat().into_bytes()
 }
 
 pub fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, String> {
-    rmp_serde::to_vec_named(value).map_err(|error| format!("a row could not be encoded: {error}"))
+    let mut bytes = Vec::with_capacity(packed::USUAL_BYTES);
+    rmp_serde::encode::write_named(&mut bytes, value)
+        .map_err(|error| format!("a row could not be encoded: {error}"))?;
+    Ok(bytes)
 }
 
 pub fn decode<T: DeserializeOwned>(key: &str, bytes: &[u8]) -> Result<T, String> {

@@ -8,7 +8,7 @@ use openraft::RaftMetrics;
 use openraft::async_runtime::WatchReceiver;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, MissedTickBehavior, interval, interval_at};
+use tokio::time::{Instant, MissedTickBehavior, interval, interval_at, sleep};
 
 use super::settings::ImagePolicy;
 use crate::network::Network;
@@ -19,7 +19,10 @@ use crate::view::Progress;
 /// A write or sync that runs longer means a disk that is gone or as good as gone: a member that cannot
 /// write must not keep the lead.
 const STALL_MAX: Duration = Duration::from_secs(10);
+const WRITE_PACE: Duration = Duration::from_millis(5);
 const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// The log may grow to so many times its image (Ongaro's dissertation, §5.1.2).
+const LOG_PER_IMAGE: u64 = 4;
 /// A cluster with little to do has an image of so many entries, too, or its log would grow for months. Not more often than
 /// that, since an image has all of the state in it.
 const QUIET_ENTRIES: u64 = 2_000;
@@ -39,7 +42,24 @@ pub(super) fn spawn(
     let applied = *monitor.disk.applied().borrow();
     let now = Progress::of(&monitor.raft.metrics().borrow_watched(), applied);
     let (sender, receiver) = watch::channel(now);
-    (tokio::spawn(monitor.run(sender, stopped)), receiver)
+    let writing = write_applied(monitor.disk.clone());
+    let running = async move {
+        tokio::select! {
+            () = monitor.run(sender, stopped) => {}
+            () = writing => {}
+        }
+    };
+    (tokio::spawn(running), receiver)
+}
+
+/// What was applied goes into the file at once, or a member that is killed would show an older state when it is back. Under
+/// steady writes the log's own syncs take it along, and to wake their thread for each entry would only hold them up.
+async fn write_applied(disk: Arc<Disk>) {
+    let mut applied = disk.applied();
+    while applied.changed().await.is_ok() {
+        disk.write_soon();
+        sleep(WRITE_PACE).await;
+    }
 }
 
 impl Monitor {
@@ -85,9 +105,12 @@ impl Monitor {
                 "the store has been stuck in one operation for {busy:?}"
             ));
         }
-        if self.disk.log_bytes() > self.images.log_bytes
-            && self.raft.trigger().snapshot().await.is_ok()
-        {
+        // An image has the whole journal. Built at fixed distances, each would cost more than the one before for the same gain.
+        let worth = self
+            .images
+            .log_bytes
+            .max(self.disk.image_bytes().saturating_mul(LOG_PER_IMAGE));
+        if self.disk.log_bytes() > worth && self.raft.trigger().snapshot().await.is_ok() {
             self.disk.forget_log_bytes();
         }
     }

@@ -68,7 +68,7 @@ impl Timing {
 pub struct ImagePolicy {
     /// Build one each so many applied entries.
     pub entries: u64,
-    /// Or each so many bytes of log.
+    /// Or each so many bytes of log; more, where the image itself is large.
     pub log_bytes: u64,
     /// Entries kept behind an image. A transfer does not hold back purging, but the next image is built minutes later at the
     /// earliest, or after very many entries: what arrives while one is on its way is still there when it has landed.
@@ -78,7 +78,7 @@ pub struct ImagePolicy {
 impl Default for ImagePolicy {
     fn default() -> Self {
         Self {
-            entries: 100_000,
+            entries: 1_000_000,
             log_bytes: 64 << 20,
             keep: 1_000,
         }

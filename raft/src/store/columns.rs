@@ -24,7 +24,6 @@ pub(super) mod key {
     pub(in crate::store) const FORMAT: &[u8] = b"format";
     pub(in crate::store) const IDENTITY: &[u8] = b"identity";
     pub(in crate::store) const VOTE: &[u8] = b"vote";
-    pub(in crate::store) const COMMITTED: &[u8] = b"committed";
     pub(in crate::store) const PURGED: &[u8] = b"purged";
     pub(in crate::store) const APPLIED: &[u8] = b"applied";
     pub(in crate::store) const IMAGE: &[u8] = b"image";

@@ -208,6 +208,19 @@ impl Disk {
         self.log_bytes.store(0, Ordering::Relaxed);
     }
 
+    /// Has what was applied put into the file, so that it survives the death of the process.
+    pub(crate) fn write_soon(&self) {
+        self.wal.write_soon();
+    }
+
+    /// Of the newest image; 0 without one.
+    pub(crate) fn image_bytes(&self) -> u64 {
+        let image = self.image.try_lock().ok();
+        image
+            .and_then(|image| Some(image.as_ref()?.bytes))
+            .unwrap_or(0)
+    }
+
     /// Ends the threads that use the database; after it nothing more becomes durable.
     pub(crate) fn close(&self) {
         self.wal.close();

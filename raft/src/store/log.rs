@@ -1,9 +1,9 @@
 //! The log and the vote, as openraft asks for them. All writes go through one writer in the order in
-//! which openraft makes them; nothing is acknowledged before the sync that covers it.
+//! which openraft makes them; nothing is acknowledged before the sync that covers it. How far the log is
+//! committed is not kept: the state says how far it was applied, and the next leader says the rest.
 
 use std::fmt::Debug;
 use std::io;
-use std::mem;
 use std::ops::{Bound, RangeBounds};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
@@ -17,7 +17,7 @@ use super::clock::Moment;
 use super::columns::{LOG, index_key, index_of, key};
 use super::database::Database;
 use super::disk::Disk;
-use crate::encoding::{decode, encode};
+use crate::encoding::{decode, encode_over};
 use crate::fail_point::fail_point;
 use crate::platform::rocks::WriteBatch;
 use crate::types::{Ballot, Body, Entry, LogId, Position, Record, Types, Vote};
@@ -60,30 +60,6 @@ impl RaftLogStorage<Types> for LogStore {
         Ok(())
     }
 
-    /// Not synced: it only saves a restarted member from showing an older state than before, and the
-    /// next group commit carries it along.
-    async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
-        let Some(committed) = committed else {
-            return Ok(());
-        };
-        let mut batch = WriteBatch::default();
-        self.0
-            .database
-            .put_meta(&mut batch, key::COMMITTED, &Position::from(committed))?;
-        fail_point("committed.before");
-        self.0.database.write(batch)?;
-        fail_point("committed.written");
-        Ok(())
-    }
-
-    async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
-        Ok(self
-            .0
-            .database
-            .meta::<Position>(key::COMMITTED)?
-            .map(LogId::from))
-    }
-
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> io::Result<()>
     where
         I: IntoIterator<Item = Entry> + OptionalSend,
@@ -93,18 +69,15 @@ impl RaftLogStorage<Types> for LogStore {
         let mut last = None;
         let mut newest = self.0.appended();
         let now = newest.no_older(self.0.appending());
+        let (column, mut stored) = (self.0.database.column(LOG)?, Vec::new());
         let mut written = Vec::new();
         for entry in entries {
             let record = Record::from(entry.clone());
-            let stored = encode(&record)?;
+            encode_over(&mut stored, &record)?;
             written.push((entry, stored.len()));
             newest.note(&record, &now);
             last = Some(LogId::from(record.at));
-            batch.put_cf(
-                self.0.database.column(LOG)?,
-                index_key(record.at.index),
-                stored,
-            );
+            batch.put_cf(column, index_key(record.at.index), &stored);
         }
         if let Some(last) = last {
             newest.put(&self.0.database, &mut batch)?;
@@ -112,9 +85,11 @@ impl RaftLogStorage<Types> for LogStore {
             fail_point("log.append.before");
             self.0.database.write(batch)?;
             fail_point("log.append.written");
+            let mut tail = self.0.tail();
             for (entry, bytes) in written {
-                self.0.tail().push(entry, bytes);
+                tail.push(entry, bytes);
             }
+            drop(tail);
             self.0.log_bytes.fetch_add(bytes, Ordering::Relaxed);
             self.0
                 .ends
@@ -267,19 +242,23 @@ impl Newest {
     }
 
     fn note(&mut self, record: &Record, now: &Moment) {
-        let appended = Some(Appended {
-            index: record.at.index,
-            boot_id: now.boot_id.clone(),
-            boottime_ms: now.boottime_ms,
-        });
-        match &record.body {
+        let kind = match &record.body {
             Body::FirstOfTerm => {
-                self.elected_before = mem::replace(&mut self.elected, appended.clone());
+                self.elected_before = self.elected.take();
+                &mut self.elected
             }
-            Body::Normal(payload) if payload.opening => self.opening.clone_from(&appended),
-            Body::Normal(_) | Body::Membership(_) => self.later.clone_from(&appended),
+            Body::Normal(payload) if payload.opening => &mut self.opening,
+            Body::Normal(_) | Body::Membership(_) => &mut self.later,
+        };
+        for known in [kind, &mut self.any] {
+            let mut boot_id = known.take().map(|known| known.boot_id).unwrap_or_default();
+            boot_id.clone_from(&now.boot_id);
+            *known = Some(Appended {
+                index: record.at.index,
+                boot_id,
+                boottime_ms: now.boottime_ms,
+            });
         }
-        self.any = appended;
     }
 
     /// What came in an image was appended elsewhere; the group got on until now at most.

@@ -6,6 +6,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use futures_util::{Stream, TryStreamExt};
+use hyper::body::Bytes;
 use openraft::OptionalSend;
 use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine, Snapshot};
 use serde::{Deserialize, Serialize};
@@ -90,7 +91,7 @@ impl StateMachine {
 
     fn apply_one(&mut self, record: Record, batch: &mut WriteBatch) -> io::Result<Vec<u8>> {
         let (kind, payload) = match record.body {
-            Body::FirstOfTerm => (EntryKind::FirstOfTerm, Vec::new()),
+            Body::FirstOfTerm => (EntryKind::FirstOfTerm, Bytes::new()),
             Body::Normal(payload) => (
                 EntryKind::Normal {
                     opening: payload.opening,
@@ -106,7 +107,7 @@ impl StateMachine {
                     last: Some(record.at),
                     configured,
                 });
-                (EntryKind::Membership(membership), Vec::new())
+                (EntryKind::Membership(membership), Bytes::new())
             }
         };
         self.applied.covered.last = Some(record.at);
@@ -168,7 +169,6 @@ impl StateMachine {
         fail_point("state.before");
         self.disk.database.write(batch)?;
         fail_point("state.written");
-        self.disk.wal.write_soon();
         self.disk.publish(&self.applied);
         for (responder, reply) in replies.drain(..) {
             responder.send(reply);

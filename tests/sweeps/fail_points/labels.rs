@@ -39,8 +39,6 @@ pub const LABELS: [(&str, Scene); 78] = [
     ("log.truncate.written", Truncated),
     ("log.purge.before", Roll(1)),
     ("log.purge.written", Roll(1)),
-    ("committed.before", Roll(5)),
-    ("committed.written", Roll(6)),
     ("state.before", Roll(7)),
     ("state.written", Roll(8)),
     ("image.build.before", Roll(1)),

@@ -31,6 +31,7 @@ fn cut(store: &Path) -> TempDir {
 async fn an_installation_cut_at_any_label_leaves_the_old_state_or_the_new() {
     let mut sender = filled(0..500).await;
     let receiver = filled(1_000..1_010).await;
+    receiver.store.disk.database.sync().unwrap();
     let (old, new) = (columns(&receiver), columns(&sender));
     let sent = image(&mut sender).await;
     let inbox = receiver.store.inbox();
