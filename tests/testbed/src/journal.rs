@@ -27,6 +27,9 @@ pub struct Record {
     pub term: u64,
     /// When the leader proposed it, in Unix milliseconds.
     pub at_ms: u64,
+    /// On the clock that stands still in outages.
+    pub run_ms: u64,
+    pub actor: String,
     pub fact: Fact,
 }
 
@@ -171,6 +174,8 @@ fn read(record: journal::Record) -> Result<Record, Error> {
         place: (record.index, record.ordinal),
         term: record.term,
         at_ms: at.unwrap_or_default(),
+        run_ms: record.run_ms,
+        actor: record.actor,
         fact: fact.ok_or_else(|| Error(format!("an unknown fact: {}", record.fact.name)))?,
     })
 }

@@ -51,6 +51,7 @@ pub mod check;
 pub mod cluster;
 
 pub mod rest;
+pub mod secrets;
 
 pub mod haproxy;
 

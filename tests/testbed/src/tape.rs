@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use aegis_updates::base::ids::{PlanId, SnapshotId};
 use aegis_updates::journal::fact::Fact;
 use aegis_updates::plans::strategy::Strategy;
 
@@ -12,7 +13,7 @@ use aegis_updates::plans::strategy::Strategy;
 pub const FORMAT: u32 = 1;
 
 /// What the cluster is, and which time is judged.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Header {
     pub format: u32,
     pub cluster: String,
@@ -58,6 +59,40 @@ pub enum Line {
     Gap {
         ms: u64,
     },
+    /// The entry with which a snapshot's fence went up, as the API told it.
+    Fence {
+        snapshot: SnapshotId,
+        index: u64,
+    },
+    /// Somebody asked for a token of this name, which is a fenced write and needs an administrator.
+    Write {
+        token: String,
+        status: u16,
+    },
+    /// An invalidation of the cache was acknowledged. In microseconds, since the next request follows at once.
+    Floor {
+        at_us: u64,
+        key: String,
+        epoch: u64,
+    },
+    /// A member served a cached value of this epoch.
+    Served {
+        asked_us: u64,
+        member: String,
+        key: String,
+        epoch: u64,
+    },
+    /// Somebody asked to take a plan back that had ended; `refused` says why not.
+    Back {
+        plan: PlanId,
+        refused: Option<String>,
+    },
+    /// A place was searched for secrets; `found` names them, and never quotes one.
+    Searched {
+        place: String,
+        bytes: usize,
+        found: BTreeSet<String>,
+    },
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -99,6 +134,11 @@ pub struct Written {
     pub index: u64,
     pub ordinal: u32,
     pub term: u64,
+    /// On the cluster's clock that stands still in outages.
+    #[serde(default)]
+    pub run_ms: u64,
+    #[serde(default)]
+    pub actor: String,
     pub fact: Fact,
 }
 
@@ -138,7 +178,7 @@ pub struct Rest {
     pub ready: BTreeMap<String, bool>,
 }
 
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, Default, PartialEq)]
 pub struct Tape {
     pub header: Header,
     pub lines: Vec<Line>,
@@ -176,6 +216,23 @@ impl Tape {
             Line::Plan(plan) => Some(plan),
             _ => None,
         })
+    }
+
+    /// The tokens that were asked for, with the status of each answer.
+    pub fn writes(&self) -> impl Iterator<Item = (&str, u16)> {
+        self.lines.iter().filter_map(|line| match line {
+            Line::Write { token, status } => Some((token.as_str(), *status)),
+            _ => None,
+        })
+    }
+
+    /// The tokens that the journal knows of.
+    pub fn tokens(&self) -> BTreeSet<&str> {
+        let made = self.all_facts().filter_map(|written| match &written.fact {
+            Fact::TokenCreated { id, .. } => Some(id.as_str()),
+            _ => None,
+        });
+        made.collect()
     }
 
     pub fn faults(&self) -> impl Iterator<Item = &Fault> {

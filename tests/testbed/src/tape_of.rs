@@ -39,6 +39,8 @@ impl Tape {
                 index: record.place.0,
                 ordinal: record.place.1,
                 term: record.term,
+                run_ms: record.run_ms,
+                actor: record.actor.clone(),
                 fact: record.fact.clone(),
             })
         });

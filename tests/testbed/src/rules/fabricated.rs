@@ -159,6 +159,15 @@ pub fn permitted(index: u64, name: &str, number: u64, kind: PermitKind, attempt:
     fact(index, 2, permitted)
 }
 
+pub fn token_made(index: u64, id: &str) -> Line {
+    let made = Fact::TokenCreated {
+        id: id.to_owned(),
+        grants: "viewer".to_owned(),
+        key: None,
+    };
+    fact(index, 2, made)
+}
+
 pub fn answered(index: u64, name: &str, number: u64, word: &str) -> Line {
     fact(index, 2, answer(name, number, word))
 }
@@ -244,6 +253,8 @@ fn at(index: u64, at_ms: u64, term: u64, fact: Fact) -> Line {
         index,
         ordinal: 0,
         term,
+        run_ms: at_ms,
+        actor: "token admin".to_owned(),
         fact,
     })
 }
@@ -255,6 +266,6 @@ fn generation(number: u64) -> Generation {
     }
 }
 
-fn node(name: &str) -> NodeName {
+pub fn node(name: &str) -> NodeName {
     name.parse().unwrap_or_else(|_| unreachable!("{name}"))
 }

@@ -17,9 +17,14 @@ mod i09;
 pub mod i10;
 mod i11;
 pub mod i14;
+mod i16;
 pub mod i17;
 mod i18;
+pub mod i19;
+mod i20;
+mod i21;
 pub mod i22;
+pub mod i23;
 
 #[cfg(test)]
 pub mod fabricated;
@@ -68,7 +73,7 @@ fn of_facts(tape: &Tape, rule: FactRule) -> Vec<String> {
 /// A rule gives one sentence for each violation.
 type Rule = fn(&Tape) -> Vec<String>;
 
-const RULES: [(&str, Rule); 13] = [
+const RULES: [(&str, Rule); 18] = [
     ("I1", i01::check),
     ("I2", i02::check),
     ("I3", i03::check),
@@ -79,9 +84,14 @@ const RULES: [(&str, Rule); 13] = [
     ("I9", i09::check),
     ("I10", i10::check),
     ("I11", i11::check),
+    ("I16", i16::check),
     ("I17", i17::check),
     ("I18", i18::check),
+    ("I19", i19::check),
+    ("I20", i20::check),
+    ("I21", i21::check),
     ("I22", i22::check),
+    ("I23", i23::check),
 ];
 
 /// Every rule's name with its violations.

@@ -1,0 +1,161 @@
+//! I19: while the writer fence is up no fenced write takes effect, and none is acknowledged that did not; the fence comes
+//! down in its time; it does not go up while a node is in hand.
+
+use aegis_updates::base::ids::SnapshotId;
+use aegis_updates::base::limits::{FENCE_MAX, RUN_STEP_MAX};
+use aegis_updates::journal::fact::Fact;
+
+use super::standing::Standing;
+use crate::tape::{Line, Tape, Written};
+
+/// The deadline is looked at with the next entry, and the clock moves by so much from one to the next.
+const UP_MAX_MS: u64 = FENCE_MAX.0 + RUN_STEP_MAX.0;
+
+struct Fence<'a> {
+    snapshot: SnapshotId,
+    index: u64,
+    /// The newest record when it went up.
+    first: Option<&'a Written>,
+    end: Option<&'a Written>,
+}
+
+impl Fence<'_> {
+    fn up_ms(&self) -> Option<u64> {
+        Some(self.end?.run_ms.saturating_sub(self.first?.run_ms))
+    }
+}
+
+fn fences(tape: &Tape) -> impl Iterator<Item = Fence<'_>> {
+    tape.lines.iter().filter_map(|line| {
+        let Line::Fence { snapshot, index } = *line else {
+            return None;
+        };
+        let ends = |written: &&Written| {
+            matches!(written.fact, Fact::SnapshotCompleted { snapshot: of, .. } | Fact::SnapshotAborted { snapshot: of, .. } if of == snapshot)
+        };
+        Some(Fence {
+            snapshot,
+            index,
+            first: tape.all_facts().filter(|written| written.index <= index).last(),
+            end: tape.all_facts().find(ends),
+        })
+    })
+}
+
+/// The longest time for which a fence was up: by the cluster's clock, which bounds it, and by the wall's, with the
+/// elections in it.
+pub fn longest_ms(tape: &Tape) -> (u64, u64) {
+    let by_wall = |fence: Fence<'_>| Some(fence.end?.at_ms.saturating_sub(fence.first?.at_ms));
+    let run = fences(tape).filter_map(|fence| fence.up_ms()).max();
+    let wall = fences(tape).filter_map(by_wall).max();
+    (run.unwrap_or_default(), wall.unwrap_or_default())
+}
+
+pub fn check(tape: &Tape) -> Vec<String> {
+    let mut found: Vec<String> = fences(tape)
+        .flat_map(|fence| of_fence(tape, &fence))
+        .collect();
+    let made = tape.tokens();
+    for (token, status) in tape.writes() {
+        match (status, made.contains(token)) {
+            (423, true) => found.push(format!("{token} was refused as fenced, and made")),
+            (200..300, false) => found.push(format!("{token} was acknowledged, and not made")),
+            _ => {}
+        }
+    }
+    found
+}
+
+fn of_fence(tape: &Tape, fence: &Fence<'_>) -> Vec<String> {
+    let (snapshot, mut found) = (fence.snapshot, Vec::new());
+    match fence.up_ms() {
+        None => found.push(format!("the fence of {snapshot} did not come down")),
+        Some(ms) if ms > UP_MAX_MS => {
+            found.push(format!("the fence of {snapshot} was up for {ms} ms"))
+        }
+        Some(_) => {}
+    }
+    let end = fence.end.map_or(u64::MAX, |end| end.index);
+    let mut standing = Standing::default();
+    for written in tape.all_facts() {
+        if written.index <= fence.index {
+            standing.take(written.term, &written.fact);
+        } else if written.index <= end && is_fenced(&written.fact) {
+            found.push(format!(
+                "inside the fence of {snapshot}: {:?}",
+                written.fact
+            ));
+        }
+    }
+    let in_hand = standing.members().filter(|(_, node)| node.slot.is_some());
+    found.extend(
+        in_hand.map(|(name, _)| format!("the fence of {snapshot} went up with {name} in hand")),
+    );
+    found
+}
+
+/// Only commands that a fence refuses record these.
+const fn is_fenced(fact: &Fact) -> bool {
+    matches!(
+        fact,
+        Fact::SettingsChanged { .. }
+            | Fact::TokenCreated { .. }
+            | Fact::ScopeKept { .. }
+            | Fact::ScopeDropped { .. }
+            | Fact::PlanApproved { .. }
+            | Fact::RollsScheduled { .. }
+            | Fact::RepositoryTrusted { .. }
+            | Fact::RecordsRestored { .. }
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::fabricated::{fact, good, token_made};
+    use super::*;
+
+    /// A fence from entry `index` to entry `end`, and a write that was made at entry 60.
+    fn judged(index: u64, end: Option<u64>, token: &str, status: u16) -> Vec<String> {
+        let (mut tape, snapshot, token) = (good(), SnapshotId(1), token.to_owned());
+        let proposed = Fact::SnapshotProposed {
+            snapshot,
+            epoch: 1,
+            digest: None,
+            proposer: String::new(),
+        };
+        let aborted = Fact::SnapshotAborted {
+            snapshot,
+            why: String::new(),
+        };
+        tape.lines
+            .extend([fact(index, 2, proposed), token_made(60, "made")]);
+        tape.lines.extend(end.map(|end| fact(end, 2, aborted)));
+        tape.lines.extend([
+            Line::Fence { snapshot, index },
+            Line::Write { token, status },
+        ]);
+        check(&tape)
+    }
+
+    #[test]
+    fn a_write_inside_a_fence_and_a_fence_that_stays_are_found() {
+        assert_eq!(judged(50, Some(55), "made", 201), Vec::<String>::new());
+        assert_eq!(judged(50, Some(55), "other", 423), Vec::<String>::new());
+        for (found, wanted) in [
+            (judged(50, Some(65), "made", 201), "inside the fence"),
+            (
+                judged(50, Some(55), "made", 423),
+                "refused as fenced, and made",
+            ),
+            (
+                judged(50, Some(55), "other", 201),
+                "acknowledged, and not made",
+            ),
+            (judged(70, None, "made", 201), "did not come down"),
+            (judged(70, Some(30_000), "made", 201), "was up for"),
+            (judged(12, Some(55), "made", 201), "with n2 in hand"),
+        ] {
+            assert!(found.concat().contains(wanted), "{wanted}: {found:?}");
+        }
+    }
+}

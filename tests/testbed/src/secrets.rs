@@ -1,0 +1,186 @@
+//! The secrets that a cluster has in use, and the search for them where none may be: in logs, stores, metrics, what the API
+//! tells, and what it answers to requests that it refuses.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use serde_json::json;
+
+use super::api::Api;
+use super::cluster::Cluster;
+use super::error::Error;
+use super::rules::i23::INTRUDER;
+use super::tape::Line;
+use super::wire;
+
+const PATIENCE: Duration = Duration::from_secs(60);
+/// Copies of the database's program, and its data: large, and not written by the daemon.
+const LEFT_OUT: [&str; 4] = ["artifacts", "backups", "database", "database-data"];
+const TOLD: [&str; 6] = [
+    "/cluster", "/summary", "/nodes", "/plans", "/tokens", "/records",
+];
+
+#[derive(Debug, Default)]
+pub struct Secrets {
+    /// By what each is called in a report.
+    texts: BTreeMap<String, String>,
+    /// The files that are there to hold one.
+    homes: BTreeSet<PathBuf>,
+}
+
+impl Secrets {
+    /// The administrator's token, and every token and private key that has a file of its own on a host.
+    pub fn of(cluster: &Cluster) -> Self {
+        let mut secrets = Self::default();
+        let token = &cluster.api.token;
+        secrets.add(
+            "the administrator's token",
+            own_part(token).unwrap_or(token),
+        );
+        for host in &cluster.hosts {
+            secrets.homes.insert(host.config_path());
+            for path in files(&host.directory) {
+                if let Some(text) = own_part(&fs::read_to_string(&path).unwrap_or_default()) {
+                    secrets.add(&format!("what {} holds", path.display()), text);
+                    secrets.homes.insert(path);
+                }
+            }
+        }
+        secrets
+    }
+
+    pub fn add(&mut self, name: &str, text: &str) {
+        self.texts.insert(name.to_owned(), text.to_owned());
+    }
+
+    pub async fn search(&self, cluster: &Cluster) -> Result<Vec<Line>, Error> {
+        // First, so that the logs have whatever they say about it.
+        let mut lines = self.refusals(cluster).await?;
+        for path in TOLD {
+            let told = cluster.api.get(path, PATIENCE).await?;
+            lines.push(self.look(path, told.to_string().as_bytes()));
+        }
+        let mut journal = super::journal::Journal::new(cluster.api.clone());
+        journal.read_on().await?;
+        let records = format!("{:?}", journal.records);
+        lines.push(self.look("the journal", records.as_bytes()));
+        for host in &cluster.hosts {
+            let metrics = wire::get(&host.ports.probes.address(), "/metrics", PATIENCE).await;
+            let metrics = metrics.ok().filter(|(status, _)| status.is_success());
+            let (_, metrics) = metrics.unwrap_or_default();
+            lines.push(self.look(&format!("the metrics of {}", host.name), &metrics));
+            let others = files(&host.directory).into_iter();
+            for path in others.filter(|path| !self.homes.contains(path)) {
+                // A store removes files as it goes.
+                let bytes = fs::read(&path).unwrap_or_default();
+                if !bytes.is_empty() {
+                    lines.push(self.look(&path.display().to_string(), &bytes));
+                }
+            }
+        }
+        Ok(lines)
+    }
+
+    /// Sends each member requests that carry a secret and must be refused.
+    async fn refusals(&self, cluster: &Cluster) -> Result<Vec<Line>, Error> {
+        let admin = &cluster.api.token;
+        let own = self
+            .homes
+            .iter()
+            .filter_map(|path| fs::read_to_string(path).ok());
+        let others = own
+            .filter(|text| is_token(text))
+            .map(|text| text.trim().to_owned());
+        // None of these is an administrator's. The last is mistyped.
+        let tokens: Vec<String> = others.chain([format!("{admin}0")]).collect();
+        let (mut lines, mut answers) = (Vec::new(), String::new());
+        for (number, token) in tokens.into_iter().enumerate() {
+            let members = cluster.api.members.clone();
+            let (api, id) = (Api { members, token }, format!("{INTRUDER}-{number}"));
+            let (member, body) = (
+                &api.members[number % 3],
+                json!({ "role": "admin", "id": id }),
+            );
+            let answer = api.at(member, "POST", "/tokens", Some(&body), None).await;
+            let answer = answer.map_err(|why| Error(why.to_string()))?;
+            answers += &answer.body.to_string();
+            let (token, status) = (id, answer.status.as_u16());
+            lines.push(Line::Write { token, status });
+        }
+        let url = format!("http://admin:{admin}@127.0.0.1:1/release?token={admin}");
+        let plan = json!({ "version": "9.0.0", "binary_url": url, "sha256": "0".repeat(64) });
+        match cluster
+            .api
+            .post("/plan", &plan, "foreign-origin", PATIENCE)
+            .await
+        {
+            Err(refused) => answers += &refused.0,
+            Ok(_) => return Err(Error("a plan with a foreign origin was made".to_owned())),
+        }
+        lines.push(self.look("the refusals", answers.as_bytes()));
+        Ok(lines)
+    }
+
+    /// A secret that is written in hex may also lie there as its bytes.
+    fn look(&self, place: &str, bytes: &[u8]) -> Line {
+        let is_there = |text: &str| {
+            holds(bytes, text.as_bytes()) || hex::decode(text).is_ok_and(|raw| holds(bytes, &raw))
+        };
+        let found = self.texts.iter().filter(|(_, text)| is_there(text));
+        Line::Searched {
+            place: place.to_owned(),
+            bytes: bytes.len(),
+            found: found.map(|(name, _)| name.clone()).collect(),
+        }
+    }
+}
+
+fn holds(bytes: &[u8], secret: &[u8]) -> bool {
+    memchr::memmem::find(bytes, secret).is_some()
+}
+
+fn is_token(text: &str) -> bool {
+    text.starts_with("aut_") || text.starts_with("auj_")
+}
+
+/// Of a token or a private key, a part that is secret and that no other has.
+fn own_part(text: &str) -> Option<&str> {
+    if is_token(text) {
+        return text.get(4..68);
+    }
+    // A key begins with its algorithm, and may end with its public half.
+    let mut lines = text.lines();
+    lines.next().filter(|first| first.contains("PRIVATE KEY"))?;
+    lines.next()?.get(48..64)
+}
+
+fn files(directory: &Path) -> Vec<PathBuf> {
+    let mut found = Vec::new();
+    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
+        match entry.file_type() {
+            _ if LEFT_OUT.iter().any(|name| entry.file_name() == *name) => {}
+            Ok(kind) if kind.is_dir() => found.extend(files(&entry.path())),
+            Ok(kind) if kind.is_file() => found.push(entry.path()),
+            _ => {}
+        }
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_is_found_as_text_and_as_bytes() {
+        let token = format!("aut_{}", "c3".repeat(32));
+        let mut secrets = Secrets::default();
+        secrets.add("it", own_part(&token).unwrap());
+        let is_found = |bytes: &[u8]| matches!(secrets.look("here", bytes), Line::Searched { found, .. } if found.contains("it"));
+        assert!(is_found(format!("Bearer {token}\n").as_bytes()));
+        assert!(is_found(&[0xc3; 40]));
+        assert!(!is_found(&[0xc3; 31]));
+    }
+}
