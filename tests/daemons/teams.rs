@@ -1,11 +1,15 @@
 //! Clusters that more than one team has a part in, or that are not the first of their kind.
 
 use std::fs;
+use std::path::Path;
+use std::process::Output;
 
 use aegis_updates::journal::fact::Fact;
+use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::journal::Journal;
 use aegis_updates_testbed::releases::Recipe;
 use serde_json::json;
+use tokio::process::Command;
 
 use crate::rolls::all_run;
 use crate::stage::{self, HASTE, PATIENCE, told, typed};
@@ -60,6 +64,52 @@ async fn two_scopes_roll_at_once_and_share_the_budget() {
     drop(observer);
 }
 
+/// Runs a line in a shell on a host, in `directory`.
+async fn shell(cluster: &Cluster, directory: &Path, line: &str) -> Output {
+    let programs = cluster.tools.updater.parent().unwrap().display();
+    let socket = cluster.hosts[1].directory.join("control.sock");
+    let mut bash = Command::new("bash");
+    bash.args(["-eo", "pipefail", "-c", line])
+        .env(
+            "PATH",
+            format!("{programs}:{}", std::env::var("PATH").unwrap()),
+        )
+        .env("AEGIS_UPDATES_CONTROL_SOCKET", socket);
+    bash.current_dir(directory).output().await.unwrap()
+}
+
+/// The line of the guide that begins so.
+fn documented(beginning: &str) -> &'static str {
+    let mut lines = include_str!("../../examples/keep-what-was-decided.md").lines();
+    lines.find(|line| line.starts_with(beginning)).unwrap()
+}
+
+/// Saves `lost` and restores it into `new` by the guide's own lines.
+async fn restore_through_age(lost: &Cluster, new: &Cluster) {
+    let place = &lost.hosts[0].directory;
+    let works = async |cluster, line: &str| {
+        let done = shell(cluster, place, line).await;
+        assert!(done.status.success(), "{line}: {done:?}");
+    };
+    works(lost, "age-keygen -o key.txt; age-keygen -o other.txt").await;
+    let save = documented("aegis-updates cluster backup | age");
+    works(
+        lost,
+        &save.replace("age1YOURPUBLICKEY", "$(age-keygen -y key.txt)"),
+    )
+    .await;
+    let archive = fs::read(place.join("new.age")).unwrap();
+    let text = String::from_utf8_lossy(&archive);
+    assert!(text.starts_with("age-encryption.org/") && !text.contains("search"));
+    fs::write(place.join("cut.age"), &archive[..archive.len() - 1]).unwrap();
+    let restore = documented("age -d").replace("2026-12-22", "new");
+    for (good, bad) in [("key.txt", "other.txt"), ("new.age", "cut.age")] {
+        let refused = shell(new, place, &restore.replace(good, bad)).await;
+        assert_eq!(refused.status.code(), Some(2), "{bad}: {refused:?}");
+    }
+    works(new, &restore).await;
+}
+
 /// All hosts of a cluster are lost. Who may do what, and what was decided, is not.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_cluster_takes_over_what_was_decided_in_the_one_that_was_lost() {
@@ -88,8 +138,12 @@ async fn a_new_cluster_takes_over_what_was_decided_in_the_one_that_was_lost() {
     };
     let refused = restore("changed").await;
     assert_eq!(refused.status.code(), Some(2), "{refused:?}");
-    let restored = restore("whole").await;
-    assert!(restored.status.success(), "{restored:?}");
+    if Command::new("age").arg("--version").output().await.is_ok() {
+        restore_through_age(&lost, &new).await;
+    } else {
+        println!("skipped: the encrypted archive needs age");
+        told(&new, "n3", &["--yes", "cluster", "restore", &at("whole")]).await;
+    }
     let roll = ["--yes", "--token-file", &at("dora"), "roll", "1.1.0"].map(str::to_owned);
     let roll: Vec<&str> = roll.iter().map(String::as_str).collect();
     let from = [
