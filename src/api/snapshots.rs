@@ -75,7 +75,8 @@ pub struct Snapshot {
     pub members: Vec<NodeName>,
     /// Members that hold others.
     pub differ: Vec<NodeName>,
-    /// Nodes whose members have not said anything yet. They do when they are back.
+    /// Nodes whose members have not said anything yet. They do when they are back, unless their daemon ended
+    /// between looking and saying: the next snapshot compares those.
     pub missing: Vec<NodeName>,
     /// What each database that was asked calls its backup; null: it has made none yet.
     #[serde(default)]
