@@ -22,10 +22,10 @@ mod callers;
 #[path = "daemons/rolls.rs"]
 mod rolls;
 
+#[path = "daemons/cutover/mod.rs"]
+mod cutover;
 #[path = "daemons/data.rs"]
 mod data;
-#[path = "daemons/diverged.rs"]
-mod diverged;
 #[path = "daemons/endurance.rs"]
 mod endurance;
 #[path = "daemons/guarded.rs"]
@@ -64,6 +64,8 @@ mod restored_member;
 mod agreed;
 #[path = "daemons/signed.rs"]
 mod signed;
+#[path = "daemons/snapshots/mod.rs"]
+mod snapshots;
 #[path = "daemons/teams.rs"]
 mod teams;
 

@@ -18,7 +18,12 @@ pub fn router(node: Node) -> Router {
         .route("/api/v1/admin/cluster", get(cluster::admin_cluster))
         .route("/api/v1/admin/nodes/{node_id}/drain", post(cluster::drain))
         .route("/api/v1/admin/backup", post(cluster::backup))
-        .route("/sessions/{id}", get(sessions::read).put(sessions::work))
+        .route(
+            "/sessions/{id}",
+            get(sessions::read)
+                .post(sessions::begin)
+                .put(sessions::work),
+        )
         .route("/sessions", post(sessions::keep))
         .route_layer(from_fn_with_state(node.clone(), auth::require));
     Router::new()

@@ -1,9 +1,10 @@
 //! Sessions of clients with work under way: they end with the process, unless it is told to keep them for the next one.
 
-use std::collections::BTreeMap;
-use std::fs;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, OpenOptions};
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use axum::Json;
 use axum::extract::{Path as Named, State};
@@ -15,11 +16,13 @@ use crate::node::Node;
 
 pub struct Sessions {
     /// Where they lie between two processes.
-    path: PathBuf,
+    kept_path: PathBuf,
+    /// Has a line for each that was ever begun here, to tell an aborted one from an unknown one.
+    begun_path: PathBuf,
+    begun_earlier: BTreeSet<String>,
     open: Mutex<Open>,
 }
 
-#[derive(Default)]
 struct Open {
     by_id: BTreeMap<String, Value>,
     /// They were kept: nothing changes them here any more.
@@ -29,68 +32,90 @@ struct Open {
 impl Sessions {
     /// With those that the process before this one kept.
     pub fn new(data_dir: &Path) -> Self {
-        let path = data_dir.join("sessions.json");
-        let kept = fs::read(&path).ok();
+        let kept_path = data_dir.join("sessions.json");
+        let kept = fs::read(&kept_path).ok();
         let by_id = kept.and_then(|text| serde_json::from_slice(&text).ok());
         // Whoever starts after a crash must not find them again.
-        let _ = fs::remove_file(&path);
-        let open = Open {
-            by_id: by_id.unwrap_or_default(),
-            kept: false,
-        };
+        let _ = fs::remove_file(&kept_path);
+        let begun_path = data_dir.join("sessions.begun");
+        let begun = fs::read_to_string(&begun_path).unwrap_or_default();
         Self {
-            path,
-            open: Mutex::new(open),
+            kept_path,
+            begun_path,
+            begun_earlier: begun.lines().map(str::to_owned).collect(),
+            open: Mutex::new(Open {
+                by_id: by_id.unwrap_or_default(),
+                kept: false,
+            }),
+        }
+    }
+
+    fn open(&self) -> MutexGuard<'_, Open> {
+        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn not_open(&self, id: &str) -> Response {
+        match self.begun_earlier.contains(id) {
+            true => refuse(StatusCode::GONE, "session_aborted"),
+            false => refuse(StatusCode::NOT_FOUND, "unknown_session"),
         }
     }
 }
 
-/// What a client does in its session; the first time begins it.
+pub async fn begin(
+    State(node): State<Node>,
+    Named(id): Named<String>,
+    Json(work): Json<Value>,
+) -> Response {
+    let mut open = node.sessions.open();
+    if open.kept {
+        return refuse(StatusCode::SERVICE_UNAVAILABLE, "session_moves");
+    }
+    let path = &node.sessions.begun_path;
+    let file = OpenOptions::new().create(true).append(true).open(path);
+    if let Err(error) = file.and_then(|mut file| writeln!(file, "{id}")) {
+        return refuse(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string());
+    }
+    served(&node, open.by_id.entry(id).or_insert(work))
+}
+
 pub async fn work(
     State(node): State<Node>,
     Named(id): Named<String>,
     Json(work): Json<Value>,
 ) -> Response {
-    let mut open = node
-        .sessions
-        .open
-        .lock()
-        .unwrap_or_else(PoisonError::into_inner);
+    let mut open = node.sessions.open();
     if open.kept {
         return refuse(StatusCode::SERVICE_UNAVAILABLE, "session_moves");
     }
-    open.by_id.insert(id, work);
-    Json(json!({ "success": true })).into_response()
+    let Some(known) = open.by_id.get_mut(&id) else {
+        return node.sessions.not_open(&id);
+    };
+    *known = work;
+    served(&node, known)
 }
 
 pub async fn read(State(node): State<Node>, Named(id): Named<String>) -> Response {
-    let open = node
-        .sessions
-        .open
-        .lock()
-        .unwrap_or_else(PoisonError::into_inner);
-    match open.by_id.get(&id) {
-        Some(work) => Json(json!({ "id": id, "work": work })).into_response(),
-        None => refuse(StatusCode::GONE, "session_aborted"),
+    match node.sessions.open().by_id.get(&id) {
+        Some(work) => served(&node, work),
+        None => node.sessions.not_open(&id),
     }
 }
 
 pub async fn keep(State(node): State<Node>) -> Response {
-    let mut open = node
-        .sessions
-        .open
-        .lock()
-        .unwrap_or_else(PoisonError::into_inner);
-    let kept = serde_json::to_vec(&open.by_id).map_err(|error| error.to_string());
-    let kept = kept
-        .and_then(|text| fs::write(&node.sessions.path, text).map_err(|error| error.to_string()));
-    match kept {
+    let mut open = node.sessions.open();
+    let kept = serde_json::to_vec(&open.by_id).map_err(std::io::Error::from);
+    match kept.and_then(|text| fs::write(&node.sessions.kept_path, text)) {
         Ok(()) => {
             open.kept = true;
             Json(json!({ "kept": open.by_id.len() })).into_response()
         }
-        Err(what) => refuse(StatusCode::INTERNAL_SERVER_ERROR, &what),
+        Err(error) => refuse(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string()),
     }
+}
+
+fn served(node: &Node, work: &Value) -> Response {
+    Json(json!({ "version": node.release.version, "work": work })).into_response()
 }
 
 fn refuse(status: StatusCode, code: &str) -> Response {

@@ -4,7 +4,10 @@ use std::path::PathBuf;
 use std::process::Output;
 use std::time::Duration;
 
+use aegis_updates::api::scopes::{Scope, Scopes};
+use aegis_updates::base::failure::Class;
 use aegis_updates::journal::fact::Fact;
+use aegis_updates::machine::standing::{Residency, Transition};
 use aegis_updates_testbed::clock::Clock;
 use aegis_updates_testbed::cluster::host::Host;
 use aegis_updates_testbed::cluster::{Cluster, Tools};
@@ -89,7 +92,7 @@ pub async fn until(
     loop {
         // Some member answers again soon; until then there is nothing to read.
         let _ = journal.read_on().await;
-        let mut records = journal.records[begin..].iter();
+        let mut records = journal.records.iter().skip(begin);
         if let Some(found) = records.find(|record| is(&record.fact)) {
             return Ok(found.clone());
         }
@@ -145,6 +148,38 @@ pub async fn typed(cluster: &Cluster, on: &str, arguments: &[&str]) -> Output {
 pub async fn told(cluster: &Cluster, on: &str, arguments: &[&str]) {
     let done = typed(cluster, on, arguments).await;
     assert!(done.status.success(), "{arguments:?}: {done:?}");
+}
+
+/// A scope of all three nodes, for [`standing`].
+pub async fn name_all(cluster: &Cluster) {
+    told(
+        cluster,
+        "n1",
+        &["scope", "set", "all", "--nodes", "n1,n2,n3"],
+    )
+    .await;
+}
+
+/// How the scope of this name stands.
+pub async fn standing(cluster: &Cluster, name: &str) -> Scope {
+    let listed = cluster.api.get("/scopes", PATIENCE).await.unwrap();
+    let Scopes { scopes, .. } = serde_json::from_value(listed).unwrap();
+    let mut scopes = scopes.into_iter();
+    scopes.find(|scope| scope.name.as_str() == name).unwrap()
+}
+
+/// What the runbook for a failed rollout confirms: nothing is under way in the scope `all`, the old release runs there, and
+/// it says why.
+pub async fn is_back_after(cluster: &Cluster, class: Class) {
+    let scope = wait_for(PATIENCE, "nothing is under way", async || {
+        Some(standing(cluster, "all").await).filter(|scope| scope.transition == Transition::Idle)
+    })
+    .await;
+    assert_eq!(
+        (scope.residency, scope.failure),
+        (Residency::LegacyOnly, Some(class)),
+        "{scope:?}"
+    );
 }
 
 /// As an operator does it, at another member.

@@ -69,6 +69,8 @@ fn drawn(number: u64) -> (Cut, Script) {
         },
         back: false,
         haproxy: false,
+        maintained: false,
+        irreversible: false,
         ..script
     };
     (CUTS[(number % 4) as usize], script)

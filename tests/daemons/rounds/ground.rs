@@ -46,11 +46,12 @@ pub fn tools() -> Tools {
 }
 
 impl Ground {
-    pub async fn new() -> Self {
+    pub async fn new(timings: Timings) -> Self {
+        let tools = Tools { timings, ..tools() };
         let links = Links::default();
         let mut doors = Vec::new();
         let installed = Recipe::sound("1.0.0");
-        let formed = Cluster::form_wired(tools(), &installed, |host| {
+        let formed = Cluster::form_wired(tools, &installed, |host| {
             let door = links.door(&host.name, host.ports.members.socket());
             host.advertised = Some(door.address.to_string());
             doors.push(door);

@@ -11,7 +11,8 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
-use tokio::task::{JoinHandle, JoinSet};
+use tokio::sync::OnceCell;
+use tokio::task::{JoinHandle, JoinSet, spawn_blocking};
 use tokio::time::sleep;
 
 /// Between two looks at a link that is cut.
@@ -107,7 +108,7 @@ struct Link {
     links: Links,
     to: String,
     /// Found when it first matters.
-    from: Arc<Mutex<Option<String>>>,
+    from: Arc<OnceCell<String>>,
     peer: SocketAddr,
 }
 
@@ -141,7 +142,7 @@ impl Link {
             if !delay.is_zero() {
                 sleep(delay).await;
             }
-            while self.is_cut(inward) {
+            while self.is_cut(inward).await {
                 sleep(LAP).await;
             }
             if to.write_all(&buffer[..count]).await.is_err() {
@@ -156,16 +157,20 @@ impl Link {
         }
     }
 
-    fn is_cut(&self, inward: bool) -> bool {
-        let rules = self.links.rules();
-        if rules.cut.is_empty() {
+    async fn is_cut(&self, inward: bool) -> bool {
+        if self.links.rules().cut.is_empty() {
             return false;
         }
-        let mut from = self.from.lock().unwrap();
-        if from.is_none() {
-            *from = owner(self.peer.port(), &rules.pids);
-        }
-        let Some(from) = from.as_ref() else {
+        // Reading the table of sockets takes long on a busy machine, and must hold up no other link.
+        let find = async || {
+            let (port, pids) = (self.peer.port(), self.links.rules().pids.clone());
+            spawn_blocking(move || owner(port, &pids))
+                .await
+                .ok()
+                .flatten()
+                .ok_or(())
+        };
+        let Ok(from) = self.from.get_or_try_init(find).await else {
             return false;
         };
         let way = if inward {
@@ -173,7 +178,7 @@ impl Link {
         } else {
             (self.to.clone(), from.clone())
         };
-        rules.cut.contains(&way)
+        self.links.rules().cut.contains(&way)
     }
 }
 

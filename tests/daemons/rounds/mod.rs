@@ -3,6 +3,7 @@
 //!
 //! `ROUNDS=n FROM=number` plays as many from there; without them two, chosen to differ.
 
+mod approved;
 mod evidence;
 pub mod ground;
 mod links;
@@ -11,7 +12,8 @@ mod members;
 mod orders;
 pub mod play;
 pub mod script;
-mod strike;
+pub mod strike;
+mod upkeep;
 mod way_out;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,7 +24,7 @@ use aegis_updates_testbed::rules;
 use aegis_updates_testbed::tape::Tape;
 use tokio::time::Instant;
 
-use ground::Ground;
+use ground::{Ground, TIMINGS};
 use play::play;
 use script::{Kind, Script, TROUBLES, Trouble};
 
@@ -63,7 +65,7 @@ async fn rounds() {
         // Daemons that HAProxy has asked miss it, and say so.
         let mut ground = match present.take_if(|(_, asked)| script.haproxy || !*asked) {
             Some((ground, _)) => ground,
-            None => Ground::new().await,
+            None => Ground::new(TIMINGS).await,
         };
         let bad = one(&mut ground, &script, &mut tally).await;
         // What does not obey a stop would be in the way of every round after.
@@ -120,8 +122,14 @@ async fn one(ground: &mut Ground, script: &Script, tally: &mut Tally) -> Vec<Str
         .covered
         .entry(format!("{:?}", script.release))
         .or_default() += 1;
+    if script.maintained {
+        *tally.covered.entry("approved".to_owned()).or_default() += 1;
+    }
     if script.haproxy {
         *tally.covered.entry("haproxy".to_owned()).or_default() += 1;
+    }
+    for what in played.tape.lines.iter().filter_map(upkeep::counted) {
+        *tally.covered.entry(what.to_owned()).or_default() += 1;
     }
     for status in played.statuses {
         *tally.covered.entry(status.replace(' ', "_")).or_default() += 1;

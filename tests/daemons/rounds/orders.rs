@@ -8,7 +8,9 @@ use aegis_updates_testbed::acts;
 use aegis_updates_testbed::releases::{Recipe, Release};
 use aegis_updates_testbed::tape::Plan;
 use serde_json::{Value, json};
+use tokio::time::Instant;
 
+use super::approved;
 use super::ground::Ground;
 use super::script::{Kind, Script};
 use crate::stage::PATIENCE;
@@ -63,20 +65,31 @@ pub async fn publish(ground: &Ground, script: &Script) -> (Release, Value) {
         deadlines["verify"] = json!("6s");
     }
     body["strategy"]["rollback_notice"] = json!("1s");
+    body["irreversible"] = json!(script.irreversible);
     (release, body)
 }
 
-pub async fn execute(ground: &Ground, script: &Script, body: &Value) -> PlanId {
+pub async fn execute(ground: &Ground, script: &Script, release: &Release, body: &Value) -> PlanId {
     let key = format!("round-{}-{}", script.seed, body["version"]);
-    ground.api().begin_plan(body, &key).await.unwrap()
+    match script.maintained {
+        true => approved::begin(&ground.cluster, release, body, &key).await,
+        false => ground.api().begin_plan(body, &key).await.unwrap(),
+    }
 }
 
-pub async fn take_back(ground: &Ground, script: &Script, plan: PlanId) -> PlanId {
-    let mut tries = 0;
-    wait_for(PATIENCE, "the rollback is accepted", async || {
+/// The plan that leads back, or why there is none. A refusal that may pass is given its time.
+pub async fn take_back(ground: &Ground, script: &Script, plan: PlanId) -> Result<PlanId, String> {
+    let (mut tries, end) = (0, Instant::now() + PATIENCE);
+    wait_for(2 * PATIENCE, "the rollback is answered", async || {
         tries += 1;
         let key = format!("round-{}-{plan}-back-{tries}", script.seed);
-        ground.api().begin_rollback(plan, &key).await.ok()
+        match ground.api().begin_rollback(plan, &key).await {
+            Ok(back) => Some(Ok(back)),
+            Err(why) if why.0.ends_with("(past_no_return)") => {
+                Some(Err("past_no_return".to_owned()))
+            }
+            Err(why) => (Instant::now() >= end).then_some(Err(why.0)),
+        }
     })
     .await
 }

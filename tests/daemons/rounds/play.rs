@@ -26,6 +26,7 @@ use super::members;
 use super::orders::{described, execute, publish, take_back};
 use super::script::{Kind, Script, Trouble, Whose};
 use super::strike::{leader, strike};
+use super::upkeep::Upkeep;
 use super::way_out;
 use crate::stage::{self, PATIENCE};
 use crate::support::wait::wait_until;
@@ -77,7 +78,10 @@ where
     }
     let mut watchers = Watchers::start(ground, script).await;
     let (release, body) = publish(ground, script).await;
-    let plan = execute(ground, script, &body).await;
+    let plan = execute(ground, script, &release, &body).await;
+    let upkeep = script
+        .maintained
+        .then(|| Upkeep::start(&ground.cluster, plan));
     let sampler = Sampler::start(
         ground.api().clone(),
         plan.to_string(),
@@ -106,20 +110,10 @@ where
         ground.cluster.installed = release.clone();
     }
     if statuses == ["Completed"] && script.back {
-        let back = take_back(ground, script, plan).await;
-        let line = Plan {
-            // What does not obey a stop is in the way of the release before, too.
-            sound: script.release != Kind::IgnoreTerm,
-            harms_clients: false,
-            ..described(back, &before, script)
-        };
-        lines.push(Line::Plan(line));
-        let rest = come_to_rest(ground, &mut watchers, back).await;
-        if rest.status == "Completed" {
-            ground.cluster.installed = before.clone();
-        }
-        statuses.push(format!("back {}", rest.status));
-        lines.push(Line::Rest(rest));
+        statuses.push(go_back(ground, &mut watchers, script, plan, &before, &mut lines).await);
+    }
+    if let Some(upkeep) = upkeep {
+        lines.extend(upkeep.finish(&ground.cluster).await);
     }
     if script.trouble == Trouble::Added {
         troubles.extend(guest_leaves(ground).await);
@@ -136,6 +130,36 @@ where
         troubles,
         struck: matches!(struck, Some(Ok(_))),
     }
+}
+
+/// Asks for the rollback of a completed plan; how that ended.
+async fn go_back(
+    ground: &mut Ground,
+    watchers: &mut Watchers,
+    script: &Script,
+    plan: PlanId,
+    before: &Release,
+    lines: &mut Vec<Line>,
+) -> String {
+    let back = take_back(ground, script, plan).await;
+    let refused = back.clone().err();
+    lines.push(Line::Back { plan, refused });
+    let Ok(back) = back else {
+        return "back refused".to_owned();
+    };
+    lines.push(Line::Plan(Plan {
+        // What does not obey a stop is in the way of the release before, too.
+        sound: script.release != Kind::IgnoreTerm,
+        harms_clients: false,
+        ..described(back, before, script)
+    }));
+    let rest = come_to_rest(ground, watchers, back).await;
+    if rest.status == "Completed" {
+        ground.cluster.installed = before.clone();
+    }
+    let status = format!("back {}", rest.status);
+    lines.push(Line::Rest(rest));
+    status
 }
 
 async fn guest_leaves(ground: &mut Ground) -> Option<String> {

@@ -94,6 +94,10 @@ pub struct Script {
     pub back: bool,
     /// Clients come through HAProxy, where the machine has it; never in the rounds of CI.
     pub haproxy: bool,
+    /// Two people must approve the plan, and meanwhile snapshots are taken and the cache is invalidated.
+    pub maintained: bool,
+    /// The release has a point of no return, so the way back must be refused.
+    pub irreversible: bool,
 }
 
 const BAD: [Kind; 11] = [
@@ -159,6 +163,10 @@ impl Script {
             _ => 0,
         };
         let back = random.below(100) < 70;
+        let back = (release == Kind::IgnoreTerm || back) && trouble.keeps_backups();
+        // A fence would refuse the token of whoever joins.
+        let joins = matches!(trouble, Trouble::Added | Trouble::OldId | Trouble::Removed);
+        let ends_well = release == Kind::Sound && !trouble.may_fail_plan();
         Self {
             seed,
             release,
@@ -166,8 +174,10 @@ impl Script {
             step,
             passed,
             whose,
-            back: (release == Kind::IgnoreTerm || back) && trouble.keeps_backups(),
+            back,
             haproxy: seed % 5 == 4,
+            maintained: seed % 4 == 3 && !joins,
+            irreversible: seed % 7 == 5 && back && ends_well && !joins,
         }
     }
 }
@@ -249,13 +259,19 @@ impl fmt::Display for Script {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "round {}: {:?}, {} of {:?} at {} of node {}{}{}",
+            "round {}: {:?}, {} of {:?} at {} of node {}{}{}{}{}",
             self.seed,
             self.release,
             self.trouble.name(),
             self.whose,
             self.step,
             self.passed + 1,
+            if self.maintained { ", maintained" } else { "" },
+            if self.irreversible {
+                ", irreversible"
+            } else {
+                ""
+            },
             if self.back { ", then back" } else { "" },
             if self.haproxy { ", behind HAProxy" } else { "" }
         )
@@ -278,6 +294,8 @@ fn consecutive_rounds_meet_every_pair_and_most_upgrades_go_back() {
             .iter()
             .all(|seed| !Script::of(*seed).haproxy)
     );
+    assert!(Script::of(super::ORDINARY[0]).maintained);
+    assert!(rounds.iter().any(|round| round.irreversible));
     for kind in BAD {
         assert!(rounds.iter().any(|round| round.release == kind), "{kind:?}");
     }

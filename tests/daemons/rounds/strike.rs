@@ -170,7 +170,7 @@ fn one_way(from: &str, others: &[String]) -> Vec<(String, String)> {
     pairs.map(|to| (from.to_owned(), to.clone())).collect()
 }
 
-fn both_ways(from: &str, others: &[String]) -> Vec<(String, String)> {
+pub fn both_ways(from: &str, others: &[String]) -> Vec<(String, String)> {
     let mut pairs = one_way(from, others);
     pairs.extend(others.iter().map(|to| (to.clone(), from.to_owned())));
     pairs
