@@ -126,11 +126,8 @@ async fn play(fate: Fate, outage: Outage) {
     };
     assert_eq!(status, expected, "{:#?}", roll.facts().collect::<Vec<_>>());
     let losses = roll.losses();
-    assert_eq!(
-        losses.len(),
-        usize::from(outage == Outage::Longer),
-        "{losses:?}"
-    );
+    let expected = usize::from(outage == Outage::Longer);
+    assert_eq!(losses.len(), expected, "{losses:?}");
     all_run(&cluster, &observer, release).await;
     if outage == Outage::Longer {
         stage::is_back_after(&cluster, Class::QuorumLost).await;

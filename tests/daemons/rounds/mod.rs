@@ -19,6 +19,7 @@ mod way_out;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use aegis_updates::plans::progress::Step;
 use aegis_updates_testbed::haproxy::Haproxy;
 use aegis_updates_testbed::rules;
 use aegis_updates_testbed::tape::Tape;
@@ -26,7 +27,7 @@ use tokio::time::Instant;
 
 use ground::{Ground, TIMINGS};
 use play::play;
-use script::{Kind, Script, TROUBLES, Trouble};
+use script::{BAD, Kind, Script, TROUBLES, Trouble};
 
 /// A member cut off while a sound release rolls, and a daemon killed while a bad one fails.
 const ORDINARY: [u64; 2] = [3, 286];
@@ -193,5 +194,24 @@ impl Tally {
             list(faults.collect()),
             list(covered.into_iter().collect())
         );
+    }
+}
+
+#[test]
+fn consecutive_rounds_meet_every_pair_and_most_upgrades_go_back() {
+    let count = TROUBLES.len() * Step::OF_ROLL.len();
+    let rounds: Vec<Script> = (0..count as u64).map(Script::of).collect();
+    let pairs: BTreeSet<_> = rounds
+        .iter()
+        .map(|round| (round.trouble, round.step.name()))
+        .collect();
+    assert_eq!(pairs.len(), count);
+    let back = rounds.iter().filter(|round| round.back).count();
+    assert!(back * 2 > count, "{back} of {count}");
+    assert!(ORDINARY.iter().all(|seed| !Script::of(*seed).haproxy));
+    assert!(Script::of(ORDINARY[0]).maintained);
+    assert!(rounds.iter().any(|round| round.irreversible));
+    for kind in BAD {
+        assert!(rounds.iter().any(|round| round.release == kind), "{kind:?}");
     }
 }

@@ -100,7 +100,7 @@ pub struct Script {
     pub irreversible: bool,
 }
 
-const BAD: [Kind; 11] = [
+pub const BAD: [Kind; 11] = [
     Kind::SlowHealth,
     Kind::CrashAtStart,
     Kind::HangAtStart,
@@ -275,28 +275,5 @@ impl fmt::Display for Script {
             if self.back { ", then back" } else { "" },
             if self.haproxy { ", behind HAProxy" } else { "" }
         )
-    }
-}
-
-#[test]
-fn consecutive_rounds_meet_every_pair_and_most_upgrades_go_back() {
-    let count = TROUBLES.len() * Step::OF_ROLL.len();
-    let rounds: Vec<Script> = (0..count as u64).map(Script::of).collect();
-    let pairs: std::collections::BTreeSet<_> = rounds
-        .iter()
-        .map(|round| (round.trouble, round.step.name()))
-        .collect();
-    assert_eq!(pairs.len(), count);
-    let back = rounds.iter().filter(|round| round.back).count();
-    assert!(back * 2 > count, "{back} of {count}");
-    assert!(
-        super::ORDINARY
-            .iter()
-            .all(|seed| !Script::of(*seed).haproxy)
-    );
-    assert!(Script::of(super::ORDINARY[0]).maintained);
-    assert!(rounds.iter().any(|round| round.irreversible));
-    for kind in BAD {
-        assert!(rounds.iter().any(|round| round.release == kind), "{kind:?}");
     }
 }

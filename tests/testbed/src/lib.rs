@@ -45,6 +45,7 @@ pub mod rules;
 pub mod sampler;
 pub mod tape_file;
 pub mod tape_of;
+pub mod tape_questions;
 
 pub mod check;
 
