@@ -107,7 +107,6 @@ impl Links {
 struct Link {
     links: Links,
     to: String,
-    /// Found when it first matters.
     from: Arc<OnceCell<String>>,
     peer: SocketAddr,
 }
@@ -152,25 +151,33 @@ impl Link {
     }
 
     async fn until_broken(&self, broken: u64) {
+        let mut looked_among = BTreeMap::new();
         while self.links.rules().broken == broken {
+            // Before any cut: then it would make an answer late on the links that are not cut.
+            let pids = self.links.rules().pids.clone();
+            if pids != looked_among {
+                self.sender().await;
+                looked_among = pids;
+            }
             sleep(LAP * 5).await;
         }
+    }
+
+    /// Reading the table of sockets takes long on a busy machine, and must hold up no other link.
+    async fn sender(&self) -> Option<&String> {
+        let find = async || {
+            let (port, pids) = (self.peer.port(), self.links.rules().pids.clone());
+            let found = spawn_blocking(move || owner(port, &pids)).await;
+            found.ok().flatten().ok_or(())
+        };
+        self.from.get_or_try_init(find).await.ok()
     }
 
     async fn is_cut(&self, inward: bool) -> bool {
         if self.links.rules().cut.is_empty() {
             return false;
         }
-        // Reading the table of sockets takes long on a busy machine, and must hold up no other link.
-        let find = async || {
-            let (port, pids) = (self.peer.port(), self.links.rules().pids.clone());
-            spawn_blocking(move || owner(port, &pids))
-                .await
-                .ok()
-                .flatten()
-                .ok_or(())
-        };
-        let Ok(from) = self.from.get_or_try_init(find).await else {
+        let Some(from) = self.sender().await else {
             return false;
         };
         let way = if inward {

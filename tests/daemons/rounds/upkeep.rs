@@ -145,7 +145,7 @@ async fn cache(api: Api, plan: PlanId, clock: Clock, stop: CancellationToken) ->
             let (at_us, key) = (clock.now_us(), key.clone());
             lines.push(Line::Floor { at_us, key, epoch });
         }
-        let after = join_all(api.members.iter().map(|at| served(at))).await;
+        let after = join_all(api.members.iter().map(&served)).await;
         lines.extend(after.into_iter().flatten());
         if stop.run_until_cancelled(sleep(LAP)).await.is_none() {
             break;
