@@ -42,8 +42,10 @@ pub async fn begin(cluster: &Cluster, release: &Release, body: &Value, key: &str
             .post(&path, &approval, name, PATIENCE)
             .await;
     }
-    let plan = api.begin_plan(body, key).await.unwrap();
-    // What is typed after this round, and the next one, need nobody's yes.
+    api.begin_plan(body, key).await.unwrap()
+}
+
+/// What is typed after this round, and the next one, need nobody's yes.
+pub async fn end(cluster: &Cluster) {
     told(cluster, "n1", &["--yes", "scope", "remove", "shop"]).await;
-    plan
 }

@@ -28,6 +28,8 @@ pub const GUEST: &str = "n4";
 
 /// Wider than the demo's where a busy machine could fail a sound release, or hide a drain from the balancer.
 pub const TIMINGS: Timings = Timings {
+    // As members in one zone have it. An answer that takes longer than most of it is lost.
+    heartbeat: Millis(200),
     drain_grace: Millis(1_500),
     verify: Millis(20_000),
     rejoin: Millis(30_000),

@@ -13,10 +13,12 @@ use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::OnceCell;
 use tokio::task::{JoinHandle, JoinSet, spawn_blocking};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 /// Between two looks at a link that is cut.
 const LAP: Duration = Duration::from_millis(10);
+/// A connection that is so old is one that members keep.
+const LASTS: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 struct Rules {
@@ -151,11 +153,11 @@ impl Link {
     }
 
     async fn until_broken(&self, broken: u64) {
-        let mut looked_among = BTreeMap::new();
+        let (mut looked_among, since) = (BTreeMap::new(), Instant::now());
         while self.links.rules().broken == broken {
             // Before any cut: then it would make an answer late on the links that are not cut.
             let pids = self.links.rules().pids.clone();
-            if pids != looked_among {
+            if pids != looked_among && since.elapsed() > LASTS {
                 self.sender().await;
                 looked_among = pids;
             }

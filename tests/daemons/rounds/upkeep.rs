@@ -44,6 +44,7 @@ impl Upkeep {
         drop(self.stop);
         let mut lines = self.snapshots.await.unwrap();
         lines.extend(self.cache.await.unwrap());
+        super::approved::end(cluster).await;
         lines.extend(Secrets::of(cluster).search(cluster).await.unwrap());
         lines
     }

@@ -79,10 +79,10 @@ async fn judged(cluster: &Cluster, lines: Vec<Line>) -> u64 {
             .filter(|(_, status)| *status == wanted)
             .count()
     };
-    let (longest, by_wall) = i19::longest_ms(&tape);
+    let longest = i19::longest_ms(&tape);
     println!(
-        "{} writes were acknowledged and {} fenced; the longest fence was up for {longest} ms ({by_wall} ms with \
-         outages), and one is due to come down after {FENCE_MAX}",
+        "{} writes were acknowledged and {} fenced; the longest fence was up for {longest} ms of the \
+         cluster's time, and one is due to come down after {FENCE_MAX}",
         answered(201),
         answered(423),
     );

@@ -42,13 +42,10 @@ fn fences(tape: &Tape) -> impl Iterator<Item = Fence<'_>> {
     })
 }
 
-/// The longest time for which a fence was up: by the cluster's clock, which bounds it, and by the wall's, with the
-/// elections in it.
-pub fn longest_ms(tape: &Tape) -> (u64, u64) {
-    let by_wall = |fence: Fence<'_>| Some(fence.end?.at_ms.saturating_sub(fence.first?.at_ms));
-    let run = fences(tape).filter_map(|fence| fence.up_ms()).max();
-    let wall = fences(tape).filter_map(by_wall).max();
-    (run.unwrap_or_default(), wall.unwrap_or_default())
+/// The longest time for which a fence was up, by the cluster's clock, which stands still in an election.
+pub fn longest_ms(tape: &Tape) -> u64 {
+    let each = fences(tape).filter_map(|fence| fence.up_ms());
+    each.max().unwrap_or_default()
 }
 
 pub fn check(tape: &Tape) -> Vec<String> {
