@@ -27,7 +27,7 @@ pub enum Scene {
 
 use Scene::{Behind, FirstServe, Handoff, Init, Join, Restart, Roll, Truncated};
 
-pub const LABELS: [(&str, Scene); 78] = [
+pub const LABELS: [(&str, Scene); 76] = [
     ("vote.before", Handoff),
     ("vote.written", Handoff),
     ("vote.synced", Handoff),
