@@ -32,6 +32,7 @@ url_allow = ["https://releases.example.com/"]
 
 [raft]
 # profile = "lan"                   # or "wan": members in several zones
+# heartbeat = "200ms"               # at least twice the round trip between any two members
 
 [timeouts]
 # read = "2s"

@@ -53,7 +53,10 @@ impl Member {
             &credentials,
             anonymous_join,
             (advertised, addresses),
-            faults,
+            (
+                faults,
+                Duration::from_millis(settings.timing.election_min_ms),
+            ),
             &store.disk,
         )
         .map_err(|error| StartError::Credentials(error.to_string()))?;

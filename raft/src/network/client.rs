@@ -1,5 +1,5 @@
-//! What openraft's core sends to other members. Each call ends within its soft time limit: one that
-//! hung has frozen the core before.
+//! What openraft's core sends to other members. Each call has a time limit: one that hung has frozen the core
+//! before.
 
 use std::future::Future;
 use std::io::{Read, Seek, SeekFrom};
@@ -55,6 +55,10 @@ pub(crate) struct Network {
     /// Where this member says that it is reached.
     pub(super) advertised: Option<Arc<str>>,
     pub(super) quiet: Arc<Quiet>,
+    /// For the answer to a request with entries. openraft allows a heartbeat's time, in which a follower that is far away
+    /// or has a busy disk never answers: each try would lose its connection, and nothing be committed. The core does not
+    /// wait for these calls.
+    pub(super) append_within: Duration,
     pub(super) matched: Arc<Matched>,
     pub(super) contacts: Arc<Contacts>,
     pub(super) clock: Arc<dyn HostClock>,
@@ -112,21 +116,14 @@ impl RaftNetworkV2<Types> for Link {
             let what = "no quorum: entries are held back so that others may elect";
             return Err(RPCError::Unreachable(Unreachable::from_string(what)));
         }
-        let kind = if self.lane == Lane::Heartbeat {
-            Kind::Heartbeat
-        } else {
-            Kind::Append
+        let (kind, within) = match self.lane {
+            Lane::Heartbeat => (Kind::Heartbeat, option.soft_ttl()),
+            _ => (Kind::Append, self.network.append_within),
         };
         let asked = self.asked(&ask);
         let ask = wire::AppendAsk::new(ask, self.network.clock.now().into());
         let answer = self
-            .ask(
-                kind,
-                RPCTypes::AppendEntries,
-                wire::APPEND,
-                &ask,
-                option.soft_ttl(),
-            )
+            .ask(kind, RPCTypes::AppendEntries, wire::APPEND, &ask, within)
             .await?;
         self.weigh(&asked, &answer)?;
         Ok(answer.into())

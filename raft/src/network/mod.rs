@@ -93,7 +93,7 @@ impl Ends {
         credentials: &Credentials,
         anonymous_join: bool,
         (advertised, addresses): (Option<String>, BTreeMap<u64, String>),
-        faults: Option<Arc<dyn Faults>>,
+        (faults, append_within): (Option<Arc<dyn Faults>>, Duration),
         disk: &Arc<Disk>,
     ) -> Result<Self, pki::Error> {
         let tls = tls::configurations(credentials, anonymous_join)?;
@@ -111,6 +111,7 @@ impl Ends {
                 anonymous_join,
                 advertised: advertised.map(Arc::from),
                 quiet: Arc::default(),
+                append_within,
                 matched: Arc::default(),
                 contacts: Arc::default(),
                 clock: disk.clock(),

@@ -447,3 +447,14 @@ async fn a_members_name_with_another_key_is_refused() {
         caller.member.shutdown().await;
     }
 }
+
+/// As of followers whose disks are busy, or that are far away.
+#[tokio::test(flavor = "multi_thread")]
+async fn entries_that_take_longer_than_a_heartbeat_are_committed() {
+    let (_world, cut, hosts) = cut_world().await;
+    cut.set(Some(|_, _, kind| match kind {
+        Kind::Append => Verdict::Delay(Duration::from_millis(2 * TIMING.heartbeat_ms)),
+        _ => Verdict::Pass,
+    }));
+    put(&hosts[0], "slow", "and there").await.unwrap();
+}
