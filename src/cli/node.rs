@@ -4,13 +4,13 @@ use std::path::PathBuf;
 
 use clap::Subcommand;
 
-use super::args::DEFAULT_CONFIG;
+use super::args::{DEFAULT_CONFIG, Format};
 use super::drain::{DrainArgs, drain, undrain};
 use super::exit::{Exit, Failure};
 use super::output::{self, Column, columns, size};
 use super::say::note;
 use super::{Done, Session, confirm, plan, watch};
-use crate::api::nodes::{Node, Nodes, ReleaseSlot, ShownNode};
+use crate::api::nodes::{DatabaseLog, Node, Nodes, ReleaseSlot, ShownNode};
 use crate::api::plan::{Direction, PlanStatus};
 use crate::api::plans::{PlanWritten, Written};
 use crate::api::{self, Nothing};
@@ -28,6 +28,13 @@ pub enum NodeVerb {
     List,
     /// All that is known of one node
     Show { node: String },
+    /// The last lines of its database's log
+    Logs {
+        node: String,
+        /// How many; up to 1000
+        #[arg(long, default_value_t = 50)]
+        lines: usize,
+    },
     /// Give a failed or skipped node of a plan another try, and let the plan go on
     Retry {
         node: String,
@@ -95,6 +102,7 @@ pub async fn run(session: &Session, Verbs::Node(verb): Verbs) -> Done {
             output::fields(format, &answer, &answer.node, NODE);
             output::note_age(answer.stale_ms);
         }
+        NodeVerb::Logs { node, lines } => logs(session, &node, lines).await?,
         NodeVerb::Retry { node, plan } => return retry(session, &node, plan).await,
         NodeVerb::Skip { node, plan } => return skip(session, &node, plan).await,
         NodeVerb::Drain(args) => return drain(session, *args).await,
@@ -138,6 +146,20 @@ pub async fn run(session: &Session, Verbs::Node(verb): Verbs) -> Done {
         }
     }
     Ok(Exit::Reached)
+}
+
+async fn logs(session: &Session, node: &str, lines: usize) -> Result<(), Failure> {
+    let path = format!("/nodes/{node}/logs?limit={lines}");
+    let log: DatabaseLog = session.client.ask(&path).await?;
+    match session.globals.output {
+        Format::Table | Format::Name => {
+            // What clients sent may stand there, and must not steer a terminal.
+            let plain = |line: &String| line.replace(|c: char| c.is_control() && c != '\t', " ");
+            log.lines.iter().for_each(|line| output::line(&plain(line)));
+        }
+        format => output::document(format, &log),
+    }
+    Ok(())
 }
 
 /// Whoever tries a node again wants its plan to go on.

@@ -93,6 +93,11 @@ pub trait LocalHost: Send + Sync + 'static {
         Box::pin(ready(None))
     }
 
+    /// The last lines of its database's log.
+    fn database_log(&self, _lines: usize) -> BoxFuture<'_, Result<Vec<String>, String>> {
+        Box::pin(ready(Err("this host keeps no log".to_owned())))
+    }
+
     /// The database of this host may be sent requests.
     fn database_ready(&self) -> bool;
 

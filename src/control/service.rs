@@ -71,6 +71,13 @@ pub trait Service: Send + Sync + 'static {
     /// What the leader heard of every host. Without a leader each host is asked for its own word.
     fn hosts(&self) -> BoxFuture<'_, BTreeMap<NodeName, HostView>>;
 
+    /// The last lines of the log of that member's database, else why there are none.
+    fn database_log(
+        &self,
+        of: MemberId,
+        lines: usize,
+    ) -> BoxFuture<'_, Result<Vec<String>, String>>;
+
     /// What this member's own host says of itself.
     fn own_host(&self) -> HostView;
 

@@ -21,6 +21,7 @@ use crate::agent::binary::{
 use crate::agent::executor::{PROGRAM_ALONE, Places};
 use crate::agent::files;
 use crate::agent::readiness::{State, Switch};
+use crate::agent::supervisor::log;
 use crate::agent::trust::files::Files;
 use crate::agent::trust::{self, Read};
 use crate::base::address::without_secrets;
@@ -47,6 +48,8 @@ pub struct Host {
     pub addresses: MoveNode,
     /// Where this member's keys lie.
     pub tls: PathBuf,
+    /// Where our own supervisor has the database write.
+    pub log: PathBuf,
     /// What is wrong on this host. Blocking.
     pub doctor: Arc<dyn Fn() -> Vec<String> + Send + Sync>,
 }
@@ -169,6 +172,13 @@ impl LocalHost for Host {
         })
     }
 
+    fn database_log(&self, lines: usize) -> BoxFuture<'_, Result<Vec<String>, String>> {
+        let path = self.log.clone();
+        Box::pin(files::off_runtime(move || {
+            log::tail(&path, lines).map_err(|error| format!("{}: {error}", path.display()))
+        }))
+    }
+
     fn database_ready(&self) -> bool {
         self.switch.now().state == State::Ready
     }
@@ -262,6 +272,7 @@ mod tests {
                     peer: String::new(),
                 },
                 tls: path.clone(),
+                log: path.clone(),
             };
             assert_eq!(host.piece(digest, 0).await.is_some(), gives);
         }

@@ -205,6 +205,7 @@ async fn begin(
             peer: config.listen.members_address(),
         },
         tls: places.tls.clone(),
+        log: config.database.log.clone(),
         doctor: Arc::new(super::doctor::for_previews(
             config.clone(),
             config_path.to_owned(),

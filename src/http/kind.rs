@@ -53,6 +53,8 @@ kinds! {
         "send `Authorization: Bearer …` with a token from `aegis-updates token create`; the command line takes it from --token-file or AEGIS_UPDATES_TOKEN",
     Forbidden FORBIDDEN "forbidden"
         "use a token with that role",
+    UnknownHost FORBIDDEN "unknown_host"
+        "open the page by its IP address, or add that name to listen.page_names in this daemon's configuration",
     RateLimited TOO_MANY_REQUESTS "rate_limited"
         "wait as long as Retry-After says",
     TooManyWatchers TOO_MANY_REQUESTS "too_many_watchers"
@@ -80,6 +82,8 @@ kinds! {
         "roll what `aegis-updates release list` shows; a host runs others only with origins.allow_unsigned in its own configuration",
     ArtifactRefused UNPROCESSABLE_ENTITY "artifact_refused"
         "mend what it says, and repeat it",
+    NoLog NOT_FOUND "no_log"
+        "look on that host; where systemd or PM2 keeps the database, with `journalctl -u UNIT` or `pm2 logs NAME`",
     MalformedReason BAD_REQUEST "malformed_reason"
         "send the reason as UTF-8 text",
     ReasonRequired BAD_REQUEST "reason_required"

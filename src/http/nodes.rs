@@ -4,18 +4,20 @@ use super::call::{Call, duration, within};
 use super::create::LONGEST_DRAIN;
 use super::error::Problem;
 use super::kind::Kind;
+use super::parameters::LOG;
 use super::route::routes;
 use super::seed::written;
 use crate::api::Done;
-use crate::api::nodes::{Node, Nodes, ReleaseSlot, ShownNode, Undrain};
+use crate::api::nodes::{DatabaseLog, Node, Nodes, ReleaseSlot, ShownNode, Undrain};
 use crate::api::plans::PlanWritten;
-use crate::control::service::WriteError;
+use crate::control::service::{Consistency, WriteError};
 use crate::machine::commands::{self, ArmNode, ClearDrift, UndrainNode};
 use crate::machine::state::Reply;
 
 routes! {
     GET "/nodes" Viewer "All hosts" list;
     GET "/nodes/{node}" Viewer "A host" show;
+    GET "/nodes/{node}/logs" Operator "The last lines that its database wrote" logs, query(LOG);
     POST "/nodes/{node}/arm" Operator "Let plans act on an adopted node" arm;
     POST "/nodes/{node}/clear" Operator "Accept a drift" clear;
     POST "/nodes/{node}/undrain" Operator "Say anew when a drained node returns" undrain;
@@ -44,6 +46,22 @@ async fn show(call: Call) -> Result<ShownNode, Problem> {
     Ok(ShownNode {
         node: Node::of(node, &hosts, &reading.state),
         stale_ms: reading.stale_ms,
+    })
+}
+
+/// Not for viewers, since a database may write anything there. It needs no quorum.
+async fn logs(call: Call) -> Result<DatabaseLog, Problem> {
+    let (name, limit, core) = (call.node()?, call.query.limit()?, &call.api.core);
+    let member = core
+        .read(Consistency::Local)
+        .await?
+        .state
+        .node(&name)?
+        .member;
+    let lines = core.database_log(member, limit).await;
+    let unread = |why| Kind::NoLog.problem(format!("the log of {name} cannot be read: {why}"));
+    Ok(DatabaseLog {
+        lines: lines.map_err(unread)?,
     })
 }
 

@@ -7,6 +7,7 @@ use utoipa::{PartialSchema, ToSchema};
 use super::route::Named;
 use crate::api::journal::Place;
 use crate::api::plan::PlanStatus;
+use crate::api::texts::Version;
 use crate::api::when::Moment;
 use crate::base::duration::Millis;
 use crate::base::ids::{NodeName, PlanId};
@@ -40,7 +41,10 @@ pub const JOURNAL: &[Parameter] = &[
     ("since", Named::of::<Moment>()),
     ("until", Named::of::<Moment>()),
     ("brief", Named::of::<Truth>()),
+    ("overview", Named::of::<Truth>()),
 ];
+pub const UPLOAD: &[Parameter] = &[("version", Named::of::<Version>())];
+pub const LOG: &[Parameter] = &[LIMIT];
 pub const WAIT: &[Parameter] = &[("wait", Named::of::<Millis>())];
 
 /// False where it is left out.

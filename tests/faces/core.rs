@@ -191,6 +191,10 @@ impl Service for Core {
         ready(reading).boxed()
     }
 
+    fn database_log(&self, _: MemberId, _: usize) -> BoxFuture<'_, Result<Vec<String>, String>> {
+        ready(Ok(vec!["listening".to_owned()])).boxed()
+    }
+
     fn own_host(&self) -> HostView {
         HostView::default()
     }

@@ -1,11 +1,16 @@
 //! The database's log files. It writes into a file and never into a pipe, whose reader could be gone.
 
 use std::fs::{self, File, OpenOptions};
+use std::io::{self, Read as _, Seek as _, SeekFrom};
 use std::path::{Path, PathBuf};
+
+use rustix::fs::{Mode, OFlags};
 
 use crate::agent::files::{Error, at};
 
 const NOWHERE: &str = "/dev/null";
+/// A thousand usual lines, and little enough for one message between members.
+const TAIL_MAX: u64 = 256 * 1024;
 
 /// For a process's output: each write lands at the end, also after the file was emptied. Who cannot have a log
 /// runs without one: nobody is helped by a database that is down as well.
@@ -52,6 +57,22 @@ pub fn rotate(path: &Path, size_max: u64, kept: u32) -> Result<bool, Error> {
     copied.map(|_| true)
 }
 
+/// Its last lines, so many at most. The database may write to this directory, so no link is followed to a file that only
+/// the daemon may read. Blocking.
+pub fn tail(path: &Path, most: usize) -> io::Result<Vec<String>> {
+    let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    let mut file = File::from(rustix::fs::open(path, flags, Mode::empty())?);
+    let begin = file.metadata()?.len().saturating_sub(TAIL_MAX);
+    file.seek(SeekFrom::Start(begin))?;
+    let mut bytes = Vec::new();
+    file.take(TAIL_MAX).read_to_end(&mut bytes)?;
+    let text = String::from_utf8_lossy(&bytes);
+    // Reading began in the middle of a line.
+    let lines: Vec<&str> = text.lines().skip(usize::from(begin > 0)).collect();
+    let last = lines.iter().skip(lines.len().saturating_sub(most));
+    Ok(last.map(|line| (*line).to_owned()).collect())
+}
+
 fn numbered(path: &Path, number: u32) -> PathBuf {
     crate::agent::files::beside(path, "", &format!(".{number}"))
 }
@@ -60,6 +81,18 @@ fn numbered(path: &Path, number: u32) -> PathBuf {
 mod tests {
     use super::*;
     use std::io::Write;
+
+    #[test]
+    fn the_tail_has_whole_lines_and_follows_no_link() {
+        let directory = tempfile::tempdir().unwrap();
+        let (path, link) = (directory.path().join("log"), directory.path().join("link"));
+        let long = "x".repeat(TAIL_MAX as usize);
+        fs::write(&path, format!("{long}\none\ntwo\nthree\n")).unwrap();
+        assert_eq!(tail(&path, 2).unwrap(), ["two", "three"]);
+        assert_eq!(tail(&path, 9).unwrap(), ["one", "two", "three"]);
+        std::os::unix::fs::symlink(&path, &link).unwrap();
+        assert!(tail(&link, 2).is_err());
+    }
 
     #[test]
     fn a_grown_log_is_emptied_under_its_writer_and_the_oldest_falls_off() {

@@ -5,7 +5,7 @@
 mod backoff;
 mod child;
 mod keeper;
-mod log;
+pub mod log;
 mod note;
 mod notebook;
 mod renewal;

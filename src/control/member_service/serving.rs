@@ -89,6 +89,10 @@ impl MemberService {
         }
     }
 
+    pub async fn own_log(&self, lines: usize) -> Result<Vec<String>, String> {
+        self.local_host.database_log(lines).await
+    }
+
     async fn hosts_anywhere(&self) -> BTreeMap<NodeName, HostView> {
         if self.consensus().leader.is_some() {
             let here = || -> BoxFuture<'_, _> { Box::pin(ready(self.heard_hosts())) };
@@ -188,6 +192,24 @@ impl Service for MemberService {
 
     fn hosts(&self) -> BoxFuture<'_, BTreeMap<NodeName, HostView>> {
         Box::pin(self.hosts_anywhere())
+    }
+
+    fn database_log(
+        &self,
+        of: MemberId,
+        lines: usize,
+    ) -> BoxFuture<'_, Result<Vec<String>, String>> {
+        Box::pin(async move {
+            if of == self.replica.me() {
+                return self.own_log(lines).await;
+            }
+            let (peers, within) = (
+                self.replica.member().peer_client(),
+                self.replica.timeouts().read,
+            );
+            let asked = client::ask(&peers, of, wire::LOG, &lines, within).await;
+            asked.map_err(|why| format!("its daemon does not answer: {why}"))?
+        })
     }
 
     fn own_host(&self) -> HostView {
