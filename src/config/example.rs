@@ -24,6 +24,7 @@ url_allow = ["https://releases.example.com/"]
 # agent_check = "127.0.0.1:7463"
 # members_advertised = "node-1.example.com:7461"
 # api_advertised = "https://node-1.example.com:7460"
+# page_names = ["updates.example.com"]              # without [tls]: further names at which browsers open the page
 # insecure_plaintext = false
 
 # [tls]                             # needed for an API listener beyond loopback

@@ -99,6 +99,9 @@ pub struct Listen {
     pub members_advertised: Option<String>,
     /// What others are told instead of `api`: `https://host:port`.
     pub api_advertised: Option<String>,
+    /// Without TLS: further host names under which browsers open the web page, as that of a proxy before it.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub page_names: Vec<String>,
     /// Allows an API listener beyond loopback without TLS; `cluster show` says so.
     pub insecure_plaintext: bool,
 }
@@ -187,6 +190,7 @@ impl Default for Listen {
             agent_check: at(7463),
             members_advertised: None,
             api_advertised: None,
+            page_names: Vec::new(),
             insecure_plaintext: false,
         }
     }

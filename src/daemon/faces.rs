@@ -23,6 +23,7 @@ use crate::control::member_service::MemberService;
 use crate::control::service::Service;
 use crate::http::api::Api;
 use crate::http::certificate::Certificate;
+use crate::http::names::Names;
 use crate::http::{listen, probes, router};
 
 /// The group of the socket's directory may ask; everybody else on the host may not.
@@ -39,6 +40,7 @@ const RENEW_EVERY: Duration = Duration::from_secs(60);
 pub struct Listeners {
     api: TcpListener,
     tls: Option<Arc<Certificate>>,
+    names: Names,
     probes: TcpListener,
     agent_check: TcpListener,
     control: UnixListener,
@@ -54,11 +56,24 @@ impl Listeners {
         Ok(Self {
             api: bind(listen.api).await?,
             tls,
+            names: names(config),
             probes: bind(listen.probes).await?,
             agent_check: bind(listen.agent_check).await?,
             control: bind_control(&config.node.control_socket).map_err(Error::Files)?,
         })
     }
+}
+
+/// What the configuration calls this daemon.
+fn names(config: &Config) -> Names {
+    if config.tls.is_some() {
+        return Names::Certified;
+    }
+    let listen = &config.listen;
+    let advertised = url::Url::parse(&listen.api_address(false)).ok();
+    let advertised = advertised.and_then(|url| Some(url.host_str()?.to_owned()));
+    let own = advertised.into_iter().chain([config.node.name.to_string()]);
+    Names::Listed(own.chain(listen.page_names.clone()).collect())
 }
 
 /// At a boot the host's address may come after this daemon.
@@ -105,15 +120,16 @@ pub fn serve(
     stop: &CancellationToken,
 ) -> Result<(), Error> {
     let core: Arc<dyn Service> = member_service;
-    let shared = Api::new(core);
-    let routes = router::router(&shared);
     let Listeners {
         api,
         tls,
+        names,
         probes,
         agent_check,
         control,
     } = listeners;
+    let shared = Api::new(core, names);
+    let routes = router::router(&shared);
     let acceptor = tls.as_ref().map(Certificate::acceptor);
     let acceptor = acceptor.transpose().map_err(Error::Tls)?;
     work.spawn(listen::serve_tcp(

@@ -9,6 +9,8 @@ use tokio::time::Instant;
 use super::error::Problem;
 use super::kind::Kind;
 use super::limiter::Limiter;
+use super::names::Names;
+use super::session::Sessions;
 use crate::access::principal::Principal;
 use crate::api::summary::Summary;
 use crate::control::cache::Cache;
@@ -29,21 +31,29 @@ pub struct Api {
     pub watchers: Arc<Semaphore>,
     /// The newest answer to open pages, which share it.
     pub shown: Mutex<Option<(Instant, Summary)>>,
+    pub(super) names: Names,
+    pub(super) sessions: Sessions,
     limiter: Mutex<Limiter>,
     since: Instant,
 }
 
 impl Api {
-    pub fn new(core: Arc<dyn Service>) -> Arc<Self> {
-        Self::with_limiter(core, Limiter::default())
+    pub fn new(core: Arc<dyn Service>, names: Names) -> Arc<Self> {
+        Self::of(core, names, Limiter::default())
     }
 
     pub fn with_limiter(core: Arc<dyn Service>, limiter: Limiter) -> Arc<Self> {
+        Self::of(core, Names::Listed(Vec::new()), limiter)
+    }
+
+    fn of(core: Arc<dyn Service>, names: Names, limiter: Limiter) -> Arc<Self> {
         Arc::new(Self {
             core,
             cache: Cache::default(),
             watchers: Arc::new(Semaphore::new(WATCHERS_MAX)),
             shown: Mutex::default(),
+            names,
+            sessions: Sessions::default(),
             limiter: Mutex::new(limiter),
             since: Instant::now(),
         })

@@ -4,13 +4,14 @@
 use axum::http::{HeaderMap, header};
 use subtle::ConstantTimeEq as _;
 
+use super::api::Api;
 use super::error::Problem;
 use super::kind::Kind;
 use super::session;
 use crate::access::principal::Principal;
 use crate::access::secret::Secret;
 use crate::access::token::{Permission, Token};
-use crate::base::ids::MemberId;
+use crate::base::digest::Digest;
 use crate::machine::state::State;
 
 /// Through which listener a request came.
@@ -24,30 +25,39 @@ pub enum Entrance {
 }
 
 pub fn principal(
+    api: &Api,
     entrance: Entrance,
-    member: MemberId,
     headers: &HeaderMap,
     state: &State,
-    own_wall_ms: u64,
 ) -> Result<Principal, Problem> {
-    let given = match headers.get(header::AUTHORIZATION) {
-        Some(given) => {
-            let text = given.to_str().ok();
-            let secret = text.and_then(|text| text.strip_prefix("Bearer "));
-            let secret = secret.ok_or_else(|| unauthorized("the token cannot be read"))?;
-            Some(Secret::from(secret.trim()))
+    let (member, own_wall_ms) = (api.core.identity().member, api.core.wall_ms());
+    let hash = match (bearer(headers)?, session::of(headers), entrance) {
+        (Some(secret), ..) => secret.hash(),
+        (None, Some(cookie), _) => {
+            let token = api.sessions.token(&cookie, own_wall_ms);
+            token.ok_or_else(|| unauthorized("this session has ended"))?
         }
-        None => session::token(headers),
-    };
-    let Some(secret) = given else {
-        return match entrance {
-            Entrance::ControlSocket { person } => Ok(Principal::Host { member, person }),
-            Entrance::Network => Err(unauthorized("there is no token in the request")),
-        };
+        (None, None, Entrance::ControlSocket { person }) => {
+            return Ok(Principal::Host { member, person });
+        }
+        (None, None, Entrance::Network) => {
+            return Err(unauthorized("there is no token in the request"));
+        }
     };
     // The log's clock stands while nothing is appended, and the host's own may have been set back.
     let now_wall_ms = own_wall_ms.max(state.head.clock.wall_ms);
-    holder(&secret, state, now_wall_ms)
+    holder(&hash, state, now_wall_ms)
+}
+
+/// The token that a request carries.
+pub fn bearer(headers: &HeaderMap) -> Result<Option<Secret>, Problem> {
+    let Some(given) = headers.get(header::AUTHORIZATION) else {
+        return Ok(None);
+    };
+    let text = given.to_str().ok();
+    let secret = text.and_then(|text| text.strip_prefix("Bearer "));
+    let secret = secret.ok_or_else(|| unauthorized("the token cannot be read"))?;
+    Ok(Some(Secret::from(secret.trim())))
 }
 
 /// For what goes on after its request was admitted: `None` once the token has ended.
@@ -60,8 +70,7 @@ pub fn still_good(principal: &Principal, state: &State, own_wall_ms: u64) -> Opt
     token.is_valid_at(now_wall_ms).then_some(())
 }
 
-fn holder(secret: &Secret, state: &State, now_wall_ms: u64) -> Result<Principal, Problem> {
-    let hash = secret.hash();
+fn holder(hash: &Digest, state: &State, now_wall_ms: u64) -> Result<Principal, Problem> {
     // All are compared, each in constant time: how long it takes tells nothing about any hash.
     let found = state.tokens.values().fold(None, |found, token: &Token| {
         let same = token.hash.as_bytes().ct_eq(hash.as_bytes());

@@ -13,15 +13,16 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout_at};
 
 use super::api::{Api, WATCHERS_MAX};
-use super::auth;
 use super::call::Call;
 use super::error::Problem;
 use super::journal::family;
 use super::kind::Kind;
 use super::parameters::FAMILY;
 use super::route::{EVENTS, Form, Named, Respond, routes};
+use super::{auth, session};
 use crate::access::principal::Principal;
 use crate::api::journal::{Event, Place};
+use crate::base::digest::Digest;
 use crate::base::ids::PlanId;
 use crate::control::service::{Consistency, Order};
 use crate::control::watcher::Watcher;
@@ -46,6 +47,8 @@ struct Events(Follower);
 struct Follower {
     api: Arc<Api>,
     principal: Principal,
+    /// Of a browser.
+    cookie: Option<Digest>,
     /// `None`: it has no end.
     plan: Option<PlanId>,
     family: Option<Family>,
@@ -97,6 +100,7 @@ fn events(
     })?;
     Ok(Events(Follower {
         applied: call.api.core.applied(),
+        cookie: session::of(&call.headers),
         api: call.api,
         principal: call.principal,
         plan,
@@ -134,8 +138,8 @@ impl Respond for Events {
 }
 
 impl Follower {
-    /// `None` ends the stream: the plan is final and all of it was sent, this member stops, or the token
-    /// that opened it is good no more.
+    /// `None` ends the stream: the plan is final and all of it was sent, this member stops, or the token or
+    /// session that opened it is good no more.
     async fn next(&mut self) -> Option<Bytes> {
         loop {
             if let Some(event) = self.ready.pop_front() {
@@ -162,6 +166,9 @@ impl Follower {
     /// waited for: one that is held is copied by the next entry.
     async fn read_on(&mut self) -> Option<bool> {
         let core = Arc::clone(&self.api.core);
+        if let Some(cookie) = &self.cookie {
+            self.api.sessions.token(cookie, core.wall_ms())?;
+        }
         // The plan's end is looked for first: a record of it that is read afterwards is not missed.
         let ended = {
             let state = core.read(Consistency::Local).await.ok()?.state;

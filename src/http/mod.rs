@@ -14,6 +14,7 @@ pub mod error;
 pub mod journal;
 pub mod kind;
 pub mod limiter;
+pub mod names;
 pub mod parameters;
 pub mod random;
 pub mod refused;

@@ -79,8 +79,7 @@ impl Probes {
         let state = core.read(Consistency::Local).await?.state;
         let identity = core.identity();
         if !self.is_local {
-            let entrance = Entrance::Network;
-            auth::principal(entrance, identity.member, headers, &state, core.wall_ms())?;
+            auth::principal(&self.api, Entrance::Network, headers, &state)?;
         }
         let consensus = core.consensus();
         let leads = consensus.leader == Some(identity.member);

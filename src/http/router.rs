@@ -6,8 +6,9 @@ use std::sync::{Arc, LazyLock};
 
 use axum::Router;
 use axum::body::Body;
-use axum::extract::{FromRequestParts as _, RawPathParams, Request};
-use axum::http::{HeaderMap, HeaderValue, Response, header};
+use axum::extract::{FromRequestParts as _, RawPathParams, Request, State};
+use axum::http::{HeaderMap, HeaderValue, Response};
+use axum::middleware::{Next, from_fn_with_state};
 use axum::routing::{MethodFilter, get, on};
 use tokio::time::Instant;
 
@@ -65,9 +66,17 @@ pub fn router(api: &Arc<Api>) -> Router {
     }
     router
         .route(openapi::PATH, get(openapi::serve))
-        .merge(dashboard::router())
+        .merge(dashboard::router().route_layer(from_fn_with_state(Arc::clone(api), named)))
         .fallback(not_found)
         .method_not_allowed_fallback(not_allowed)
+}
+
+/// The page is shown under this daemon's own names alone.
+async fn named(State(api): State<Arc<Api>>, request: Request, next: Next) -> Response<Body> {
+    match api.names.check(request.headers()) {
+        Ok(()) => next.run(request).await,
+        Err(problem) => problem.into_response(),
+    }
 }
 
 async fn serve(api: Arc<Api>, route: &'static Route, request: Request) -> Response<Body> {
@@ -87,21 +96,17 @@ async fn answer(api: Arc<Api>, route: &Route, request: Request) -> Answer {
     let arrived = Instant::now();
     let (mut parts, body) = request.into_parts();
     let entrance = parts.extensions.remove().unwrap_or(Entrance::Network);
+    let by_cookie = session::of(&parts.headers).is_some();
+    if by_cookie {
+        api.names.check(&parts.headers)?;
+    }
     let reading = api.core.read(Consistency::Local).await?;
-    let member = api.core.identity().member;
-    let principal = auth::principal(
-        entrance,
-        member,
-        &parts.headers,
-        &reading.state,
-        api.core.wall_ms(),
-    );
+    let principal = auth::principal(&api, entrance, &parts.headers, &reading.state);
     drop(reading);
     api.admit(principal.as_ref().ok())?;
     let principal = principal?;
     authorize(&principal, route.role)?;
-    let by_cookie = !parts.headers.contains_key(header::AUTHORIZATION);
-    if route.is_write() && by_cookie && session::token(&parts.headers).is_some() {
+    if route.is_write() && by_cookie {
         session::check_page(&parts.headers)?;
     }
     let params = RawPathParams::from_request_parts(&mut parts, &()).await;

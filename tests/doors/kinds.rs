@@ -21,6 +21,8 @@ enum Way {
     Ask(Ask),
     /// By what no proper client sends: the rest of a request to pause a plan.
     Raw(&'static [u8]),
+    /// By a browser that was led here under another name.
+    Stranger,
     /// By one request more than a principal may send.
     Often,
     /// By one follower more than a member serves.
@@ -63,6 +65,8 @@ kinds! {
     BodyTooSlow 408 Way::Raw(b"content-length: 9\r\n\r\n{");
     Unauthorized 401 ask(Ask { role: None, ..Ask::get("/whoami") });
     Forbidden 403 ask(Ask { role: Some(Role::Viewer), ..pause() });
+    UnknownHost 403 Way::Stranger;
+    NoLog 404 path("/nodes/node-1/logs");
     RateLimited 429 Way::Often;
     TooManyWatchers 429 Way::Crowd;
     UnknownParameter 400 path("/plans?colour=red");
@@ -123,6 +127,13 @@ async fn what_cannot_be_read_or_may_not_be_asked_is_refused_by_its_own_code_and_
         let answer = match way {
             Way::Ask(ask) => ask.send(&rig.api).await,
             Way::Raw(rest) => raw(&rig, rest).await,
+            Way::Stranger => {
+                exchange(
+                    &rig,
+                    b"GET / HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n",
+                )
+                .await
+            }
             Way::Often => often(&rig).await,
             Way::Crowd => crowd(&rig).await,
         };
@@ -217,14 +228,17 @@ fn expect(kind: Kind, status: u16, answer: &Answer) {
 }
 
 async fn raw(rig: &Rig, rest: &[u8]) -> Answer {
-    let mut stream = TcpStream::connect(&rig.api).await.unwrap();
     let head = format!(
         "POST /api/v1/updates/plans/p-1/pause HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\
          authorization: Bearer {}\r\n",
         secret_of(Role::Admin)
     );
-    stream.write_all(head.as_bytes()).await.unwrap();
-    stream.write_all(rest).await.unwrap();
+    exchange(rig, &[head.as_bytes(), rest].concat()).await
+}
+
+async fn exchange(rig: &Rig, request: &[u8]) -> Answer {
+    let mut stream = TcpStream::connect(&rig.api).await.unwrap();
+    stream.write_all(request).await.unwrap();
     let mut answer = Vec::new();
     stream.read_to_end(&mut answer).await.unwrap();
     let text = String::from_utf8(answer).unwrap();

@@ -1,23 +1,50 @@
 //! The web page's files and its sign-in: what a browser may do with the cookie that it holds.
 
 use aegis_updates::access::principal::Role;
+use aegis_updates::http::api::Api;
+use aegis_updates::http::names::Names;
 use aegis_updates::http::router::{PREFIX, router};
 use axum::body::Body;
-use axum::http::{Request, StatusCode, header};
+use axum::http::{Request, Response, StatusCode, header};
+use http_body_util::BodyExt as _;
 use serde_json::json;
 use tower::ServiceExt as _;
 
 use crate::core::secret_of;
 use crate::{Face, plan_body};
 
+type Header<'a> = (&'a str, &'a str);
+
+const HOST: Header = ("host", "localhost:7460");
+const HERE: Header = ("origin", "http://localhost:7460");
+const PAGE: Header = ("x-aegis-updates", "page");
+
 impl Face {
-    async fn browses(&self, method: &str, path: &str, headers: &[(&str, &str)]) -> StatusCode {
-        let mut request = Request::builder().method(method).uri(path);
+    /// `/` is the page, any other path the API's.
+    async fn browses(&self, method: &str, path: &str, headers: &[Header<'_>]) -> Response<Body> {
+        let prefix = if path == "/" { "" } else { PREFIX };
+        let mut request = Request::builder()
+            .method(method)
+            .uri(format!("{prefix}{path}"));
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
         let request = request.body(Body::from("{}")).unwrap();
-        router(&self.api).oneshot(request).await.unwrap().status()
+        router(&self.api).oneshot(request).await.unwrap()
+    }
+
+    async fn status(&self, method: &str, path: &str, headers: &[Header<'_>]) -> u16 {
+        self.browses(method, path, headers).await.status().as_u16()
+    }
+
+    /// The cookie as it is sent back, and its attributes.
+    async fn signs_in(&self, origin: Header<'_>) -> (String, String) {
+        let token = format!("Bearer {}", secret_of(Role::Operator));
+        let headers = [HOST, origin, ("authorization", &token)];
+        let answer = self.browses("POST", "/session", &headers).await;
+        let given = answer.headers()[header::SET_COOKIE].to_str().unwrap();
+        let (cookie, attributes) = given.split_once(';').unwrap();
+        (cookie.to_owned(), attributes.to_owned())
     }
 }
 
@@ -38,42 +65,93 @@ async fn its_files_are_anybody_s_and_run_nothing_but_themselves() {
 async fn a_cookie_is_good_for_this_page_and_no_other() {
     let face = Face::new();
     face.admin("POST", "/plan", &plan_body()).await;
-    let signed_in = face.ask(Some(Role::Operator), "POST", "/session", "").await;
-    let given = signed_in.headers[header::SET_COOKIE].to_str().unwrap();
-    assert!(given.ends_with("; HttpOnly; SameSite=Strict"), "{given}");
-    let tls = Some(("origin", "https://db1:7460"));
-    let over_tls = face.with(Some(Role::Operator), "POST", "/session", "", tls);
-    let over_tls = over_tls.await.headers[header::SET_COOKIE].clone();
-    assert!(over_tls.to_str().unwrap().ends_with("; Secure"));
-    let cookie = given.split(';').next().unwrap();
-    assert!(cookie.ends_with(secret_of(Role::Operator).as_str()));
-
-    let whoami = format!("{PREFIX}/whoami");
-    let cookie = ("cookie", cookie);
-    assert_eq!(
-        face.browses("GET", &whoami, &[cookie]).await,
-        StatusCode::OK
+    let (cookie, attributes) = face.signs_in(HERE).await;
+    assert!(
+        attributes.ends_with("; HttpOnly; SameSite=Strict"),
+        "{attributes}"
     );
-    let nobody = face.browses("GET", &whoami, &[]).await;
-    assert_eq!(nobody, StatusCode::UNAUTHORIZED);
+    let (_, over_tls) = face.signs_in(("origin", "https://localhost:7460")).await;
+    assert!(over_tls.ends_with("; Secure"), "{over_tls}");
 
-    let cancel = format!("{PREFIX}/plans/p-1/cancel");
-    let (page, host) = (("x-aegis-updates", "page"), ("host", "db1:7460"));
+    let cookie = ("cookie", cookie.as_str());
+    assert_eq!(face.status("GET", "/whoami", &[HOST, cookie]).await, 200);
+    assert_eq!(face.status("GET", "/whoami", &[HOST]).await, 401);
     let elsewhere = ("origin", "https://elsewhere.example");
-    for headers in [&[cookie, host][..], &[cookie, host, page, elsewhere]] {
-        let refused = face.browses("POST", &cancel, headers).await;
-        assert_eq!(refused, StatusCode::FORBIDDEN, "{headers:?}");
+    let hidden = ("origin", "null");
+    for others in [&[HERE][..], &[PAGE], &[PAGE, elsewhere], &[PAGE, hidden]] {
+        let headers = [&[HOST, cookie], others].concat();
+        let refused = face.status("POST", "/plans/p-1/cancel", &headers).await;
+        assert_eq!(refused, 403, "{others:?}");
     }
-    let here = ("origin", "http://db1:7460");
-    let done = face
-        .browses("POST", &cancel, &[cookie, host, page, here])
-        .await;
-    assert_eq!(done, StatusCode::OK);
+    let headers = [HOST, cookie, PAGE, HERE];
+    assert_eq!(
+        face.status("POST", "/plans/p-1/cancel", &headers).await,
+        200
+    );
+}
 
-    let signed_out = face
-        .ask(Some(Role::Operator), "DELETE", "/session", "")
-        .await;
-    let given = signed_out.headers[header::SET_COOKIE].to_str().unwrap();
-    assert!(given.contains("Max-Age=0"), "{given}");
-    assert_eq!(signed_out.body["success"], json!(true));
+#[tokio::test]
+async fn a_cookie_is_no_token_and_ends_with_its_session_or_its_token() {
+    let face = Face::new();
+    let ((first, _), (second, _)) = (face.signs_in(HERE).await, face.signs_in(HERE).await);
+    assert!(!first.contains(&secret_of(Role::Operator)), "{first}");
+    let as_token = format!("Bearer {}", first.split_once('=').unwrap().1);
+    let as_token = [("authorization", as_token.as_str())];
+    assert_eq!(face.status("GET", "/whoami", &as_token).await, 401);
+
+    let first = [HOST, HERE, PAGE, ("cookie", &first)];
+    let second = [HOST, ("cookie", &second)];
+    let mut stream = face.browses("GET", "/journal/events", &first).await;
+    assert_eq!(stream.status(), StatusCode::OK);
+    assert_eq!(face.status("DELETE", "/session", &first).await, 200);
+    assert_eq!(face.status("GET", "/whoami", &first).await, 401);
+    assert!(stream.body_mut().frame().await.is_none(), "it goes on");
+
+    assert_eq!(face.status("GET", "/whoami", &second).await, 200);
+    let who = face.ask(Some(Role::Operator), "GET", "/whoami", "").await;
+    let token = format!(
+        "/tokens/{}",
+        who.body["principal"]
+            .as_str()
+            .unwrap()
+            .trim_start_matches("token ")
+    );
+    face.admin("DELETE", &token, &json!({})).await;
+    assert_eq!(face.status("GET", "/whoami", &second).await, 401);
+}
+
+#[tokio::test]
+async fn a_browser_is_served_under_this_daemon_s_names_and_a_program_under_any() {
+    let mut face = Face::new();
+    face.api = Api::new(face.core.clone(), Names::Listed(vec!["db1".to_owned()]));
+    let (cookie, _) = face.signs_in(HERE).await;
+    let token = format!("Bearer {}", secret_of(Role::Operator));
+    let (cookie, token) = (
+        ("cookie", cookie.as_str()),
+        ("authorization", token.as_str()),
+    );
+    for (name, status) in [
+        ("localhost:7460", 200),
+        ("10.0.0.1:7460", 200),
+        ("[::1]:7460", 200),
+        ("DB1:7460", 200),
+        ("db1.stranger.example:7460", 403),
+        ("127.0.0.1.stranger.example:7460", 403),
+    ] {
+        let host = ("host", name);
+        let answers = [
+            face.status("GET", "/", &[host]).await,
+            face.status("GET", "/whoami", &[host, cookie]).await,
+            face.status("POST", "/session", &[host, token]).await,
+        ];
+        assert_eq!(answers, [status; 3], "{name}");
+        assert_eq!(face.status("GET", "/whoami", &[host, token]).await, 200);
+    }
+    let tunnel = [("host", "localhost:17460")];
+    assert_eq!(face.status("GET", "/", &tunnel).await, 200);
+    face.api = Api::new(face.core.clone(), Names::Certified);
+    assert_eq!(
+        face.status("GET", "/", &[("host", "any.example")]).await,
+        200
+    );
 }
