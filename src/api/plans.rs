@@ -31,7 +31,7 @@ pub struct CreatePlan {
     /// Of an update, which needs one.
     #[schema(value_type = Option<Version>)]
     pub version: Option<String>,
-    /// Absent: where the newest plan for this version got it, else from the cluster's `release_source`.
+    /// Absent: as this version was last uploaded or rolled, else from the cluster's `release_source`.
     #[schema(value_type = Option<Url>)]
     pub binary_url: Option<String>,
     /// Absent: what the `SHA256SUMS` beside the file says.

@@ -76,3 +76,5 @@ pub const NESTING_MAX: usize = 64;
 pub const CLOCK_SKEW_MAX: Millis = Millis(10_000);
 /// A stop waits so long for a member that lags behind a cache invalidation: a third of what a host waits for its permit.
 pub const CACHE_BARRIER_MAX: Millis = Millis::seconds(10);
+/// Uploads whose versions are remembered; a host keeps the files of fewer.
+pub const UPLOADS_MAX: u64 = 16;

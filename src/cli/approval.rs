@@ -87,15 +87,12 @@ pub async fn approve(session: &Session, id: &str, key: &Path) -> Done {
 }
 
 fn release(plan: &Plan) -> Option<Release> {
-    Some(Release {
-        version: plan.version.as_ref()?.parse().ok()?,
-        url: plan.binary_url.clone()?,
-        sha256: plan.sha256?,
-        upgrades_from: None,
-        back_up_data: false,
-        hard_fork: false,
-        irreversible: false,
-    })
+    let version = plan.version.as_ref()?.parse().ok()?;
+    Some(Release::plain(
+        version,
+        plan.binary_url.clone()?,
+        plan.sha256?,
+    ))
 }
 
 /// Waits until it may begin. `false`: whoever waited goes, and the plan stays.

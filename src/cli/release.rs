@@ -164,13 +164,9 @@ async fn list(session: &Session) -> Result<(), Failure> {
 
 async fn upload(session: &Session, version: &str, file: PathBuf) -> Result<(), Failure> {
     is_program(&file).map_err(Failure::usage)?;
-    let sent = sent::sent(session, file, version).await?;
-    let archive = sent.archive.map(|archive| format!("#sha256={archive}"));
-    let (url, program) = (sent.url + &archive.unwrap_or_default(), sent.program);
+    sent::upload(session, file, version).await?;
     note!("{version} lies in the cluster until other releases take its room; to roll it:");
-    data(&format!(
-        "aegis-updates roll {version} --url '{url}' --sha256 {program}"
-    ));
+    data(&format!("aegis-updates roll {version}"));
     Ok(())
 }
 

@@ -42,7 +42,7 @@ pub enum Verbs {
 pub struct Release {
     /// The version that the new binary says of itself, as 1.2.3 or v1.2.3
     version: String,
-    /// Where every node gets it; absent: where an earlier plan for this version did, or from the release source
+    /// Where every node gets it; absent: as it was uploaded or rolled before, or from the release source
     #[arg(long)]
     url: Option<String>,
     /// What must arrive: the digits, or the line, that sha256sum prints; absent: what SHA256SUMS beside the file says

@@ -27,6 +27,21 @@ pub struct Sent {
 }
 
 pub async fn sent(session: &Session, file: PathBuf, version: &str) -> Result<Sent, Failure> {
+    send(session, file, version, "").await
+}
+
+/// The cluster remembers which version it is.
+pub async fn upload(session: &Session, file: PathBuf, version: &str) -> Result<Sent, Failure> {
+    let encoded: String = url::form_urlencoded::byte_serialize(version.as_bytes()).collect();
+    send(session, file, version, &format!("?version={encoded}")).await
+}
+
+async fn send(
+    session: &Session,
+    file: PathBuf,
+    version: &str,
+    query: &str,
+) -> Result<Sent, Failure> {
     let signed = signed(session, &file, version).await?;
     let file = match file.is_dir() {
         true => lying_in(&file, version, signed)?,
@@ -61,7 +76,7 @@ pub async fn sent(session: &Session, file: PathBuf, version: &str) -> Result<Sen
     let file = taken
         .as_ref()
         .map_or(file, |directory| program_in(directory.path()));
-    let to = format!("/artifacts/{digest}");
+    let to = format!("/artifacts/{digest}{query}");
     let artifact: Artifact = session.client.send_file(&to, &file).await?;
     Ok(Sent {
         url: artifact.binary_url,

@@ -5,18 +5,22 @@ use futures_util::StreamExt as _;
 use hyper::body::Body as _;
 use utoipa::ToSchema;
 
+use super::brought::release_version;
 use super::call::Call;
 use super::error::Problem;
 use super::kind::Kind;
+use super::parameters::UPLOAD;
 use super::route::{Named, RequestBody, routes};
 use crate::agent::binary::upload::Upload;
 use crate::api::releases::Artifact;
 use crate::base::digest::Digest;
+use crate::machine::commands::KeepUpload;
 use crate::machine::request::check_url;
-use crate::plans::origins::taken_by;
+use crate::plans::origins::{in_archive, taken_by};
+use crate::plans::spec::Release;
 
 routes! {
-    PUT "/artifacts/{sha256}" Operator "Send a program, or an archive with it, to be rolled from here" keep;
+    PUT "/artifacts/{sha256}" Operator "Send a program, or an archive with it, to be rolled from here" keep, query(UPLOAD);
 }
 
 /// Its bytes.
@@ -44,6 +48,7 @@ impl RequestBody for Upload {
     }
 }
 
+/// With a `version`, the cluster remembers it as that.
 async fn keep(call: Call, upload: Upload) -> Result<Artifact, Problem> {
     let text = call.param("sha256");
     let sha256: Digest = text.parse().map_err(|_| {
@@ -51,11 +56,27 @@ async fn keep(call: Call, upload: Upload) -> Result<Artifact, Problem> {
     })?;
     let core = &call.api.core;
     let binary_url = taken_by(&core.identity().node);
-    if let Err(refused) = check_url(&call.read().await?.state, &binary_url) {
-        upload.pass_over().await;
-        return Err(refused.into());
-    }
+    let allowed = check_url(&call.read().await?.state, &binary_url).map_err(Problem::from);
+    let version = call.query.text("version").map(release_version).transpose();
+    let version = match allowed.and(version) {
+        Ok(version) => version,
+        Err(problem) => {
+            upload.pass_over().await;
+            return Err(problem);
+        }
+    };
     let kept = core.keep_artifact(sha256, upload).await;
-    let sha256 = kept.map_err(|why| Kind::ArtifactRefused.problem(why))?;
-    Ok(Artifact { binary_url, sha256 })
+    let program = kept.map_err(|why| Kind::ArtifactRefused.problem(why))?;
+    if let Some(version) = version {
+        let url = match program == sha256 {
+            true => binary_url.clone(),
+            false => in_archive(&binary_url, &sha256),
+        };
+        let release = Release::plain(version, url, program);
+        call.submit(KeepUpload { release }).await?;
+    }
+    Ok(Artifact {
+        binary_url,
+        sha256: program,
+    })
 }

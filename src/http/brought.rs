@@ -1,4 +1,4 @@
-//! The release that an update brings: from the trusted repository, from a URL, or from where an earlier plan got it.
+//! The release that an update brings: from the trusted repository, from a URL, or as it was uploaded or rolled before.
 
 use semver::Version;
 
@@ -97,11 +97,13 @@ async fn signed(
         };
         return Ok((release, metadata));
     }
-    match at {
-        Some(at) if read.allows_unsigned => {
+    let uploaded = known(state, &version, given).filter(|known| known.url.starts_with("upload:"));
+    match (at, uploaded) {
+        (Some(at), _) if read.allows_unsigned => {
             let release = at_url(call, state, version, at, given);
             Ok((release.await?, metadata))
         }
+        (None, Some(uploaded)) if read.allows_unsigned => Ok((uploaded.clone(), metadata)),
         _ => Err(not_signed(
             &read,
             &version,
@@ -127,7 +129,7 @@ fn not_signed(read: &Read, version: &Version, url: &str, is_reached: bool) -> Pr
     }
 }
 
-/// At that URL; else where the newest plan for this version got it, or where this cluster's releases lie.
+/// At that URL; else as it was uploaded or rolled before, or where this cluster's releases lie.
 async fn unsigned(
     call: &Call,
     state: &State,
@@ -139,13 +141,7 @@ async fn unsigned(
     if let Some(at) = at {
         return at_url(call, state, version, at, given).await;
     }
-    let plans = state.plans.values().rev();
-    let mut releases = plans.filter_map(|plan| plan.release.as_ref());
-    let is_meant = |release: &&Release| {
-        release.version.cmp_precedence(&version).is_eq()
-            && given.is_none_or(|given| given == release.sha256)
-    };
-    if let Some(release) = releases.find(is_meant) {
+    if let Some(release) = known(state, &version, given) {
         return Ok(release.clone());
     }
     let cluster = state.head.cluster.as_ref();
@@ -156,10 +152,25 @@ async fn unsigned(
             at_url(call, state, version, url, given).await
         }
         None => {
-            let what = format!("no plan of this cluster was for {version} yet");
+            let what =
+                format!("{version} was neither uploaded to this cluster nor rolled in it yet");
             Err(Kind::UnknownRelease.problem(what))
         }
     }
+}
+
+/// Of the upload of this version and the plans for it, the newest.
+fn known<'a>(state: &'a State, version: &Version, given: Option<Digest>) -> Option<&'a Release> {
+    let is_meant = |release: &Release| {
+        release.is(version) && given.is_none_or(|given| given == release.sha256)
+    };
+    let uploaded = state.uploads.values().find(|one| is_meant(&one.release));
+    let plans_before = uploaded.map_or(0, |one| one.plans_before);
+    let later = state.plans.values().rev();
+    let later = later.take_while(|plan| plan.id.0 > plans_before);
+    let mut rolled = later.filter_map(|plan| plan.release.as_ref());
+    let rolled = rolled.find(|release| is_meant(release));
+    rolled.or(uploaded.map(|one| &one.release))
 }
 
 async fn at_url(
@@ -190,18 +201,10 @@ async fn at_url(
         }
         sha256 = program;
     }
-    Ok(Release {
-        version,
-        url,
-        sha256,
-        upgrades_from: None,
-        back_up_data: false,
-        hard_fork: false,
-        irreversible: false,
-    })
+    Ok(Release::plain(version, url, sha256))
 }
 
-fn release_version(text: &str) -> Result<Version, Problem> {
+pub fn release_version(text: &str) -> Result<Version, Problem> {
     version::asked(text).map_err(|error| {
         let text = clipped(text);
         Kind::MalformedVersion.problem(format!("`{text}` is not a semantic version: {error}"))

@@ -124,6 +124,8 @@ facts! {
     /// The trusted repository offers it for the first time.
     ReleaseDeclared { version: String, sha256: Digest }
         about () => say!("{version} is out");
+    ReleaseUploaded { version: String, sha256: Digest }
+        about () => say!("{version} was uploaded");
     BuildersDisagree { version: String, sha256: Digest, builder: String }
         about () => say!("ALARM: {builder} built another file than {version} from its source");
     RollsScheduled {

@@ -31,6 +31,7 @@ impl Family {
             Fact::CacheInvalidated { .. } => Self::CacheInvalidated,
             Fact::MetadataKept { .. }
             | Fact::ReleaseDeclared { .. }
+            | Fact::ReleaseUploaded { .. }
             | Fact::BuildersDisagree { .. }
             | Fact::Quarantined { .. }
             | Fact::QuarantineLifted { .. } => Self::ReleaseDistribution,

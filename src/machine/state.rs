@@ -20,6 +20,7 @@ use crate::fleet::ca_replacement::Replacement;
 use crate::fleet::node::Node;
 use crate::plans::hold::Hold;
 use crate::plans::plan::{Plan, Status};
+use crate::plans::spec::Uploaded;
 use crate::releases::quarantine::Quarantine;
 use crate::releases::repository::Repository;
 use crate::scopes::Scope;
@@ -55,6 +56,7 @@ state! {
     snapshots: Snapshot,
     scopes: Scope,
     floors: Floor,
+    uploads: Uploaded,
 }
 
 /// Everything small; one row.
@@ -417,5 +419,18 @@ impl Row for Floor {
 
     fn name(key: &String) -> String {
         Digest::of(key.as_bytes()).to_string()
+    }
+}
+
+impl Row for Uploaded {
+    type Key = u64;
+    const KIND: &'static str = "upload";
+
+    fn key(&self) -> u64 {
+        self.number
+    }
+
+    fn name(number: &u64) -> String {
+        format!("{number:020}")
     }
 }

@@ -51,7 +51,35 @@ pub struct Release {
     pub irreversible: bool,
 }
 
+/// A release that somebody sent to a member before any plan brought it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Uploaded {
+    /// Grows with each upload.
+    pub number: u64,
+    /// So many plans had been made by then.
+    pub plans_before: u64,
+    pub release: Release,
+}
+
 impl Release {
+    /// Of which nothing more is said.
+    pub const fn plain(version: Version, url: String, sha256: Digest) -> Self {
+        Self {
+            version,
+            url,
+            sha256,
+            upgrades_from: None,
+            back_up_data: false,
+            hard_fork: false,
+            irreversible: false,
+        }
+    }
+
+    /// Build metadata do not count.
+    pub fn is(&self, version: &Version) -> bool {
+        self.version.cmp_precedence(version).is_eq()
+    }
+
     pub const fn has_no_way_back(&self) -> bool {
         self.irreversible && !self.back_up_data
     }

@@ -1,4 +1,4 @@
-//! A program that nobody published: sent from an operator's machine, and rolled from the member that took it.
+//! A program that nobody published: sent from an operator's machine, and rolled by its version from any member.
 
 use aegis_updates_testbed::releases::Recipe;
 
@@ -25,7 +25,9 @@ async fn a_file_in_hand_is_rolled_without_any_origin() {
     let words: Vec<&str> = command.split(' ').skip(1).chain(["--yes"]).collect();
     told(&cluster, "n3", &words).await;
 
-    let rolled = typed(&cluster, "n2", &roll).await;
+    told(&cluster, "n2", &["release", "upload", "1.1.0", &file]).await;
+    let roll = [&["--yes", "roll", "1.1.0"], &HASTE[..]].concat();
+    let rolled = typed(&cluster, "n3", &roll).await;
     assert!(rolled.status.success(), "{rolled:?}");
     let installed = |host: usize| std::fs::read(cluster.hosts[host].install_path()).unwrap();
     let sent = std::fs::read(&minted).unwrap();

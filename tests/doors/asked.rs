@@ -10,11 +10,11 @@ use aegis_updates::base::version;
 use aegis_updates::machine::commands::{
     AbortSnapshot, AdvanceEpoch, ApprovePlan, ApproveSnapshot, CancelPlan, Change, ChangeSettings,
     ClearDrift, CloseMembership, Command, DropScope, EditPlan, ExecutePlan, FormCluster, HoldRolls,
-    InvalidateCache, KeepMetadata, KeepScope, LiftQuarantine, OpenMembership, OverrideGate,
-    PausePlan, ProposeSnapshot, PruneJournal, QuarantineRelease, RaiseVersion, ReleaseHold,
-    ReleaseSlot, ReplaceAdmin, ReplaceAuthority, RestoreBackups, RestoreRecords, ResumePlan,
-    RetryNode, RevokeToken, RollBackPlan, ScheduleRolls, Settings, SkipNode, TrustRepository,
-    UndrainNode,
+    InvalidateCache, KeepMetadata, KeepScope, KeepUpload, LiftQuarantine, OpenMembership,
+    OverrideGate, PausePlan, ProposeSnapshot, PruneJournal, QuarantineRelease, RaiseVersion,
+    ReleaseHold, ReleaseSlot, ReplaceAdmin, ReplaceAuthority, RestoreBackups, RestoreRecords,
+    ResumePlan, RetryNode, RevokeToken, RollBackPlan, ScheduleRolls, Settings, SkipNode,
+    TrustRepository, UndrainNode,
 };
 use aegis_updates::plans::deadlines::Deadlines;
 use aegis_updates::plans::gates::Gate;
@@ -220,6 +220,9 @@ pub fn of_several() -> Vec<Command> {
             },
         }),
         Command::DropScope(DropScope { name: name(2) }),
+        Command::KeepUpload(KeepUpload {
+            release: spec(None, Strategy::default()).release.unwrap(),
+        }),
         Command::HoldRolls(HoldRolls { ttl_ms: 1 }),
         Command::ReleaseHold(ReleaseHold { all: false }),
         Command::UndrainNode(UndrainNode {

@@ -313,6 +313,7 @@ fn is_same(one: &State, other: &State) -> bool {
         snapshots,
         scopes,
         floors,
+        uploads,
     } = one;
     let head = Head {
         clock: other.head.clock,
@@ -330,6 +331,7 @@ fn is_same(one: &State, other: &State) -> bool {
         && *snapshots == other.snapshots
         && *scopes == other.scopes
         && *floors == other.floors
+        && *uploads == other.uploads
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

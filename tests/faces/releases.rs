@@ -168,3 +168,27 @@ async fn a_program_is_taken_as_it_arrives_if_it_is_what_it_is_said_to_be() {
     );
     assert_eq!(put(Role::Viewer, digest).await.status.as_u16(), 403);
 }
+
+#[tokio::test]
+async fn a_version_means_what_was_uploaded_or_rolled_last() {
+    let face = Face::new();
+    let upload = async |program: &str| {
+        let digest = Digest::of(program.as_bytes());
+        let path = format!("/artifacts/{digest}?version=v1.1.0");
+        let taken = face.ask(Some(Role::Operator), "PUT", &path, program).await;
+        assert_eq!(taken.status, 200, "{}", taken.body);
+        json!(digest)
+    };
+    let meant = async || {
+        let body = json!({ "version": "1.1.0", "strategy": { "allow_downtime": true } });
+        let made = face.admin("POST", "/plan", &body).await;
+        assert_eq!(made.status, 201, "{}", made.body);
+        made.body["plan"]["sha256"].clone()
+    };
+    let first = upload("a program").await;
+    assert_eq!(meant().await, first);
+    face.admin("POST", "/plan", &crate::plan_body()).await;
+    assert_eq!(meant().await, crate::plan_body()["sha256"]);
+    let second = upload("the program, mended").await;
+    assert_eq!(meant().await, second);
+}

@@ -39,6 +39,7 @@ pub mod join_cluster;
 pub mod keep_metadata;
 pub mod keep_notified;
 pub mod keep_scope;
+pub mod keep_upload;
 pub mod leave_revoked;
 pub mod lift_quarantine;
 pub mod lose_quorum;
@@ -182,6 +183,7 @@ commands! {
     advance_authority::AdvanceAuthority,
     trust_repository::TrustRepository,
     keep_metadata::KeepMetadata,
+    keep_upload::KeepUpload,
     quarantine_release::QuarantineRelease,
     lift_quarantine::LiftQuarantine,
     schedule_rolls::ScheduleRolls,
