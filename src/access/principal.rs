@@ -94,16 +94,6 @@ impl Principal {
     }
 }
 
-impl Principal {
-    /// As people know it.
-    pub fn called(&self) -> String {
-        match self {
-            Self::Token { id, .. } => id.clone(),
-            Self::Host { .. } | Self::Member { .. } => self.to_string(),
-        }
-    }
-}
-
 impl fmt::Display for Principal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -73,7 +73,7 @@ pub async fn run(globals: Globals, verb: Verb) -> Exit {
         },
     };
     outcome.unwrap_or_else(|failure| {
-        say::complain(&failure.to_string());
+        say::tell(&failure.to_string());
         failure.exit()
     })
 }

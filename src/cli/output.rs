@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::args::Format;
 use super::say::{self, note};
-use super::status::wrapped;
+use super::status::{WIDTH, wrapped};
 use crate::api::Success;
 
 /// A heading, and what stands below it.
@@ -28,21 +28,43 @@ pub(crate) use columns;
 
 /// What a terminal has left beside the headings.
 pub const FIELD_WIDTH: usize = 78;
+/// Between two columns.
+const GAP: usize = 2;
+/// Sentences in fewer columns are harder to read than a long line.
+const LAST_COLUMN_MIN: usize = 18;
 
 /// A list of rows. `-o name` prints the first column.
 pub fn rows<T>(format: Format, whole: &impl Serialize, list: &[T], columns: &[Column<T>]) {
     match format {
         Format::Json | Format::Yaml => document(format, whole),
         Format::Name => list.iter().for_each(|row| name(row, columns)),
-        Format::Table => {
-            let mut table = plain();
-            table.set_header(columns.iter().map(|(heading, _)| *heading));
-            for row in list {
-                table.add_row(columns.iter().map(|(_, cell)| cell(row)));
-            }
-            line(&table.to_string());
-        }
+        Format::Table => line(&table(list, columns)),
     }
+}
+
+/// The last column gets what the others leave of a terminal's width, in as many lines as that takes.
+fn table<T>(list: &[T], columns: &[Column<T>]) -> String {
+    let Some(((_, last), others)) = columns.split_last() else {
+        return String::new();
+    };
+    let width = |(heading, cell): &Column<T>| {
+        let cells = list.iter().map(|row| cell(row).chars().count());
+        cells.fold(heading.len(), usize::max) + GAP
+    };
+    let taken = others.iter().map(width).sum::<usize>() + GAP;
+    let left = WIDTH.saturating_sub(taken).max(LAST_COLUMN_MIN);
+    let mut table = plain();
+    table.set_header(columns.iter().map(|(heading, _)| *heading));
+    for row in list {
+        let text = last(row);
+        let lines: Vec<_> = text
+            .lines()
+            .flat_map(|line| wrapped(line, left, ""))
+            .collect();
+        let cells = others.iter().map(|(_, cell)| cell(row));
+        table.add_row(cells.chain([lines.join("\n")]));
+    }
+    table.to_string()
 }
 
 /// One thing. `-o name` prints the first field.
@@ -139,5 +161,18 @@ pub fn note_age(stale_ms: Option<u64>) {
             "no leader: this member's own state, {:.1} s old",
             age as f64 / 1_000.0
         );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_sentence_in_a_table_stays_within_a_terminal() {
+        let columns: &[Column<(String, String)>] = columns![(String, String): "NAME" 0, "WHY" 1,];
+        let shown = table(&[("n".repeat(40), "word ".repeat(50))], columns);
+        assert_eq!(shown.matches("word").count(), 50);
+        assert!(shown.lines().all(|line| line.len() <= WIDTH), "{shown}");
     }
 }

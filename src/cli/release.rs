@@ -18,6 +18,7 @@ use crate::agent::trust::carried;
 use crate::agent::trust::read::platform;
 use crate::api::releases::{Quarantine, Quarantined, Release, Releases};
 use crate::api::{self, Nothing};
+use crate::base::digest::Digest;
 use crate::http::releases::{ImportMetadata, Schedule, TrustRepository};
 use crate::journal::words::scheduled;
 
@@ -91,7 +92,7 @@ const RELEASES: &[Column<Release>] = columns![Release:
 ];
 
 const QUARANTINED: &[Column<Quarantined>] = columns![Quarantined:
-    "VERSION" version, "SHA-256" sha256, "SINCE" since, "WHY" why,
+    "VERSION" version, "SHA-256" sha256 as Digest::short, "SINCE" since, "WHY" why,
 ];
 
 pub async fn run(session: &Session, Verbs::Release(verb): Verbs) -> Done {

@@ -16,6 +16,8 @@ use crate::api::snapshots::{
     ProposeSnapshot, Snapshot, SnapshotProposed, SnapshotStatus, Snapshots,
 };
 use crate::base::ids::{NodeName, SnapshotId};
+use crate::base::text::few;
+use crate::journal::record::who;
 
 /// Members answer within milliseconds.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -46,9 +48,13 @@ pub enum SnapshotVerb {
     Status,
 }
 
-const SNAPSHOTS: &[Column<Snapshot>] = columns![Snapshot:
-    "SNAPSHOT" id, "EPOCH" epoch, "STATUS" status, "PROPOSED" proposed_at, "BY" proposer,
-    "SAME RECORDS" members, "OTHER RECORDS" differ, "NOT HEARD" missing, "DETAIL" detail,
+const SNAPSHOTS: &[Column<Snapshot>] = &[
+    ("SNAPSHOT", |one| output::cell(&one.id)),
+    ("EPOCH", |one| output::cell(&one.epoch)),
+    ("STATUS", |one| output::cell(&one.status)),
+    ("PROPOSED", |one| output::cell(&one.proposed_at)),
+    ("BY", |one| who(&one.proposer).to_owned()),
+    ("RECORDS", found),
 ];
 const SNAPSHOT: &[Column<Snapshot>] = columns![Snapshot:
     "snapshot" id, "epoch" epoch, "status" status, "same records" members, "other records" differ,
@@ -106,6 +112,22 @@ pub async fn run(session: &Session, Verbs::Snapshot(verb): Verbs) -> Done {
         }
     }
     Ok(Exit::Reached)
+}
+
+/// A line for each thing that is to be said of it.
+fn found(snapshot: &Snapshot) -> String {
+    let groups = [
+        ("the same on", &snapshot.members),
+        ("OTHERS on", &snapshot.differ),
+        ("not heard:", &snapshot.missing),
+    ];
+    let groups = groups.into_iter().filter(|(_, nodes)| !nodes.is_empty());
+    let lines = groups.map(|(what, nodes)| {
+        let names: Vec<&str> = nodes.iter().map(NodeName::as_str).collect();
+        format!("{what} {}", few(&names))
+    });
+    let lines = lines.chain(snapshot.detail.clone());
+    output::cell(&lines.reduce(|all, line| all + "\n" + &line))
 }
 
 fn backups(backups: &BTreeMap<NodeName, Option<String>>) -> String {

@@ -281,7 +281,9 @@ fn why_back(summary: &Summary) -> Vec<String> {
 
 fn explained(answer: &Explanation) -> Vec<String> {
     let status = output::cell(&answer.status);
-    let why = answer.detail.as_ref().map(|why| format!(": {why}"));
+    let is_said = |why: &&String| answer.waits.iter().any(|wait| wait.detail.contains(*why));
+    let why = answer.detail.as_ref().filter(|why| !is_said(why));
+    let why = why.map(|why| format!(": {why}"));
     let first = format!("{} is {status}{}", answer.plan, why.unwrap_or_default());
     let mut lines = wrapped(&first, WIDTH, "    ");
     for wait in &answer.waits {

@@ -8,7 +8,7 @@ use crate::agent::trust::read::platform;
 use crate::api::releases::{Activation, ActivationDecision, Release, Releases};
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::{self, Column, columns};
-use crate::cli::say::{complain, data, note};
+use crate::cli::say::{data, note};
 use crate::cli::status::wrapped;
 use crate::cli::{Done, Session};
 use crate::plans::version;
@@ -48,7 +48,7 @@ pub async fn verify(session: &Session, version: &str, rebuilt: Option<&Path>) ->
         }
     };
     if let Some(why) = against {
-        complain(&why);
+        note!("{why}");
         return Ok(Exit::Refused);
     }
     match rebuilt {

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::base::digest::Digest;
+use crate::journal::record::who;
 use crate::machine::apply::Context;
 use crate::machine::commands::{Apply, Who};
 use crate::machine::quarantine;
@@ -26,7 +27,7 @@ impl Apply for QuarantineRelease {
             sha256: self.sha256,
             version: self.version.clone(),
             cause: Cause::Person {
-                name: context.actor.called(),
+                name: who(&state.name_of(context.actor)).to_owned(),
             },
             reason: context.reason.unwrap_or_default().to_owned(),
             since_wall_ms: state.head.clock.wall_ms,
