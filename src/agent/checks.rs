@@ -135,6 +135,7 @@ fn values(answer: &Value) -> Result<Vec<(String, f64)>, String> {
 
 fn labels(metric: &Value) -> String {
     let pairs = metric.as_object().into_iter().flatten();
+    let pairs = pairs.filter(|(name, _)| *name != "__name__");
     let pairs = pairs.map(|(name, value)| format!("{name}={}", value.as_str().unwrap_or("?")));
     pairs.collect::<Vec<_>>().join(" ")
 }
@@ -158,7 +159,7 @@ mod tests {
             least: Some(0.0),
             ..Check::default()
         };
-        let row = |value: &str| json!({ "metric": { "job": "db" }, "value": [1.0, value] });
+        let row = |value: &str| json!({ "metric": { "__name__": "errors", "job": "db" }, "value": [1.0, value] });
         let vector = |rows: &[Value]| json!({ "resultType": "vector", "result": rows });
         assert_eq!(judged(&check, &vector(&[row("0"), row("0.5")])), Ok(()));
         let failed = |text: &str| Err(Objection::Failed(text.to_owned()));

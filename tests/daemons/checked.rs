@@ -1,24 +1,36 @@
-//! What a host's own file has to say to a roll: a check keeps a release from the next node, and hooks hear of each node that
-//! leaves the balancer and comes back.
+//! What a host's own file has to say to a roll: a check keeps a release from the next node, one without an answer holds the
+//! roll up, and hooks hear of each node that leaves the balancer and comes back.
 
 use std::fs;
+use std::path::Path;
+use std::process::Output;
 
+use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::releases::Recipe;
+use serde_json::json;
 
-use crate::stage::{self, HASTE, typed};
-use crate::support::release::reference_node;
+use crate::signed::{summary, versions};
+use crate::stage::{self, HASTE, PATIENCE, typed};
+use crate::support::wait::wait_for;
 
 /// `cluster_directory/heard`, a line for each.
 const HOOK: &str = r#"["/bin/sh", "-c", "echo $NODE WHAT >> DIRECTORY/heard"]"#;
 
+/// Longer than the soak and the grace together, after which a no would have taken the node back.
+const HELD_MS: u64 = 6_000;
+
 #[tokio::test(flavor = "multi_thread")]
-async fn a_check_that_says_no_takes_a_release_back_and_hooks_hear_of_each_node() {
+async fn checks_take_a_release_back_or_hold_it_up_and_hooks_hear_of_each_node() {
     let mut cluster = stage::cluster().await;
     let directory = cluster.directory().display().to_string();
+    // The origin plays Prometheus, with a file as its answer.
+    let origin = cluster.origin.as_ref().unwrap();
+    let (prometheus, answer) = (origin.url(""), origin.path("api/v1/query"));
     let hook = |what| HOOK.replace("WHAT", what).replace("DIRECTORY", &directory);
     let unset = "[hooks]\nafter_drain = []\nafter_undrain = []";
     stage::configure(&mut cluster, unset, |_| {
-        let check = format!(
+        let orders = format!("prometheus = \"{prometheus}\"\nquery = \"orders_failed\"\nmost = 0");
+        let smoke = format!(
             r#"command = ["/bin/sh", "-c", "cat {directory}/complaint && exit 1; exit 0"]"#
         );
         let hooks = format!(
@@ -28,50 +40,100 @@ async fn a_check_that_says_no_takes_a_release_back_and_hooks_hear_of_each_node()
             hook("prepares"),
             hook("finishes")
         );
-        format!("[checks.smoke]\n{check}\n\n[hooks]\n{hooks}")
+        format!("[checks.orders]\n{orders}\n[checks.smoke]\n{smoke}\n\n[hooks]\n{hooks}")
     })
     .await;
     let observer = stage::observe(&cluster).await;
-    let heard = || fs::read_to_string(format!("{directory}/heard")).unwrap_or_default();
-    let mut rolled = Vec::new();
-    let migrates = ["--hook", "migrate"];
-    for (version, complaint, asked) in [("1.1.0", true, &[][..]), ("1.2.0", false, &migrates)] {
-        let file = format!("{directory}/complaint");
-        match complaint {
-            true => fs::write(&file, "orders fail\n").unwrap(),
-            false => fs::remove_file(&file).unwrap(),
-        }
-        let origin = cluster.origin.as_ref().unwrap();
-        let (recipe, path) = (Recipe::sound(version), origin.path(version));
-        let sha256 = recipe.mint(&reference_node(), &path).await.unwrap().sha256;
-        let (roll, url) = (
-            ["--yes", "roll", version, "--health-grace", "3s"],
-            origin.url(version),
-        );
-        let roll = [&roll[..], &["--url", &url, "--sha256", &sha256]].concat();
-        let ended = typed(&cluster, "n1", &[&roll[..], asked, &HASTE].concat()).await;
-        stage::all_healthy(&cluster, &observer).await;
-        rolled.push((
-            ended.status.code(),
-            String::from_utf8(ended.stdout).unwrap(),
-            heard(),
-        ));
-        fs::write(format!("{directory}/heard"), "").unwrap();
-    }
-    let [(refused, said, first), (done, _, second)] = <[_; 2]>::try_from(rolled).unwrap();
-    assert_eq!((refused, done), (Some(11), Some(0)), "{said}");
+    let (heard, complaint) = (
+        format!("{directory}/heard"),
+        format!("{directory}/complaint"),
+    );
+    let times = |what: &str| {
+        let heard = fs::read_to_string(&heard).unwrap();
+        heard.lines().filter(|line| line.ends_with(what)).count()
+    };
+
+    answers(&answer, &["0"]);
+    fs::write(&complaint, "orders fail\n").unwrap();
+    let refused = roll(&cluster, "1.1.0", &[]).await;
+    let said = String::from_utf8_lossy(&refused.stdout);
+    assert_eq!(refused.status.code(), Some(11), "{refused:?}");
     assert!(
         said.contains("smoke") && said.contains("orders fail"),
         "{said}"
     );
-    let nodes = |heard: &str, what: &str| heard.lines().filter(|line| line.ends_with(what)).count();
+    stage::all_healthy(&cluster, &observer).await;
+    assert_eq!(["left", "prepares", "is back"].map(times), [2, 0, 2]);
+
+    answers(&answer, &[]);
+    fs::remove_file(&complaint).unwrap();
+    fs::write(&heard, "").unwrap();
+    let mended = async {
+        is_held_up(&cluster).await;
+        answers(&answer, &["0"]);
+    };
+    let (done, ()) = tokio::join!(roll(&cluster, "1.2.0", &["--hook", "migrate"]), mended);
+    assert!(done.status.success(), "{done:?}");
     assert_eq!(
-        (nodes(&first, "left"), nodes(&first, "is back")),
-        (2, 2),
-        "{first}"
+        ["left", "prepares", "finishes", "is back"].map(times),
+        [3; 4]
     );
-    for what in ["left", "prepares", "finishes", "is back"] {
-        assert_eq!(nodes(&second, what), 3, "{what}: {second}");
-    }
-    assert!(!first.contains("prepares"), "only where a plan asks for it");
+}
+
+fn answers(file: &Path, values: &[&str]) {
+    let rows = values
+        .iter()
+        .map(|value| json!({ "metric": {}, "value": [1.0, value] }));
+    let data = json!({ "resultType": "vector", "result": rows.collect::<Vec<_>>() });
+    fs::create_dir_all(file.parent().unwrap()).unwrap();
+    fs::write(
+        file,
+        json!({ "status": "success", "data": data }).to_string(),
+    )
+    .unwrap();
+}
+
+async fn roll(cluster: &Cluster, version: &str, flags: &[&str]) -> Output {
+    let (release, url) = cluster
+        .publish(&Recipe::sound(version), version)
+        .await
+        .unwrap();
+    let roll = [
+        "--yes",
+        "roll",
+        version,
+        "--url",
+        &url,
+        "--sha256",
+        &release.sha256,
+    ];
+    typed(
+        cluster,
+        "n1",
+        &[&roll[..], &["--health-grace", "3s"], flags, &HASTE].concat(),
+    )
+    .await
+}
+
+/// The first node keeps the release, no other gets it, and people are told why.
+async fn is_held_up(cluster: &Cluster) {
+    let held = wait_for(PATIENCE, "a node waits for an answer", async || {
+        let summary = summary(cluster).await;
+        let waits = summary["nodes"].as_array()?.iter().any(|node| {
+            let doing = node["doing"].as_str().unwrap_or_default();
+            doing.contains("its check orders gives no answer")
+                && node["for_ms"].as_u64() > Some(HELD_MS)
+        });
+        waits.then_some(summary)
+    });
+    let held = held.await;
+    let mut runs = versions(&held);
+    runs.sort_unstable();
+    assert_eq!(runs, ["1.0.0", "1.0.0", "1.2.0"], "{held}");
+    assert!(
+        held["waits"]
+            .to_string()
+            .contains("the query finds nothing"),
+        "{held}"
+    );
 }

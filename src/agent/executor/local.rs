@@ -68,6 +68,8 @@ pub struct Local {
     objection: Mutex<Option<String>>,
     /// Why nobody heard that the node is back, and when that was tried.
     unheard: Mutex<Option<(Instant, String)>>,
+    /// The plan's `after` hooks have worked. Checks are asked again and again, and those must not run each time.
+    is_finished: Mutex<bool>,
     /// Who is told twice is told in order.
     telling: tokio::sync::Mutex<()>,
 }
@@ -79,6 +81,7 @@ impl Local {
             read,
             objection: Mutex::default(),
             unheard: Mutex::default(),
+            is_finished: Mutex::default(),
             telling: tokio::sync::Mutex::default(),
         })
     }
@@ -103,6 +106,7 @@ impl Local {
     pub async fn tell_drained(&self, within: Millis) -> Result<(), Failure> {
         let _turn = self.telling.lock().await;
         *locked(&self.unheard) = None;
+        *locked(&self.is_finished) = false;
         let told = match self.now().await {
             Ok((_, hooks)) => program::run(
                 &hooks.after_drain,
@@ -164,6 +168,7 @@ impl Local {
 
     /// Before anything is touched.
     pub async fn has(&self, names: &[NodeName]) -> Result<(), Failure> {
+        *locked(&self.is_finished) = false;
         self.named(names).await.map(drop)
     }
 
@@ -273,7 +278,10 @@ fn locked<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
 impl Executor {
     /// Everything that the host's own file asks about a new release.
     pub(super) async fn check(&self, hooks: &[NodeName], within: Millis) -> Result<Gave, Failure> {
-        self.local.run_named(hooks, When::After).await?;
+        if !*locked(&self.local.is_finished) {
+            self.local.run_named(hooks, When::After).await?;
+            *locked(&self.local.is_finished) = true;
+        }
         let asked = self.local.asked(within).await;
         *locked(&self.local.objection) = asked.as_ref().err().map(|(_, why)| why.clone());
         asked
