@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::exit::{Exit, Failure};
+use super::journal::may_pass;
 use super::say::note;
 use super::{Done, Session, drain, roll};
 use crate::api::cluster::Cluster;
@@ -17,30 +18,33 @@ use crate::plans::gates::Gate;
 /// Gates open within seconds of what they wait for.
 const LAP: Duration = Duration::from_secs(2);
 
-/// The exit code is the answer. With `waits`, it comes when it is yes.
+/// The exit code is the answer. With `waits`, it comes when it is yes, or at `--timeout`.
 pub async fn can_stop(session: &Session, node: &str, waits: bool) -> Done {
-    let path = format!("/nodes/{node}");
-    let known: Result<ShownNode, Error> = session.client.get(&path).await;
-    if let Err(Error::Refused(refused)) = &known
-        && refused.status == 404
-    {
-        // No script should take that for a "not now".
-        return Err(Failure::usage(refused.body.to_string()));
-    }
-    known?;
+    let began = Instant::now();
     let mut told = None;
     loop {
-        let Some(why) = against(session, node).await? else {
-            note!(
-                "the others can do without {node} now, but not without one more: stop one host after the other"
-            );
-            return Ok(Exit::Reached);
+        let why = match against(session, node).await {
+            Ok(None) => {
+                note!(
+                    "the others can do without {node} now, but not without one more: stop one host after the other"
+                );
+                return Ok(Exit::Reached);
+            }
+            Ok(Some(why)) => why,
+            // No script should take that for a "not now".
+            Err(Error::Refused(refused)) if refused.status == 404 => {
+                return Err(Failure::usage(refused.body.to_string()));
+            }
+            // The daemon that was stopped before this one may have led, or be the one that is asked.
+            Err(error) if waits && may_pass(&error) => error.to_string(),
+            Err(error) => return Err(error.into()),
         };
         let why = format!("{node} must not be stopped now\n  {why}");
         if told.as_ref() != Some(&why) {
             note!("{why}");
         }
-        if !waits {
+        let patience = session.globals.timeout.map(Millis::as_duration);
+        if !waits || patience.is_some_and(|patience| began.elapsed() >= patience) {
             return Ok(Exit::Refused);
         }
         told = Some(why);
@@ -50,6 +54,7 @@ pub async fn can_stop(session: &Session, node: &str, waits: bool) -> Done {
 
 /// What speaks against taking it out of service, a hold on rolls excepted: nothing is rolled by this.
 async fn against(session: &Session, node: &str) -> Result<Option<String>, Error> {
+    let _: ShownNode = session.client.get(&format!("/nodes/{node}")).await?;
     let Cluster { live_plans, .. } = session.client.get("/cluster").await?;
     for live in live_plans {
         let ShownPlan { plan, .. } = session.client.get(&format!("/plans/{live}")).await?;

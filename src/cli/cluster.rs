@@ -106,7 +106,7 @@ pub enum ClusterVerb {
     /// Whether a host may be restarted now, for a new package or kernel. Exit code 0: yes; 3: not now
     CanStop {
         node: String,
-        /// Until it may
+        /// Until it may, or until --timeout
         #[arg(long)]
         wait: bool,
     },

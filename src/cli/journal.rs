@@ -210,7 +210,7 @@ fn told(format: Format, record: &Record) -> String {
     }
 }
 
-fn may_pass(error: &Error) -> bool {
+pub(super) fn may_pass(error: &Error) -> bool {
     match error {
         Error::Unreachable { .. } => true,
         Error::Refused(refused) => matches!(refused.status, 429 | 503),

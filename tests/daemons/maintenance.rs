@@ -2,13 +2,18 @@
 //! with other settings.
 
 use std::fs;
+use std::io::Write as _;
+use std::process::Stdio;
 
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::cluster::end::processes_below;
+use tokio::io::{AsyncBufReadExt as _, BufReader};
+use tokio::process::Child;
+use tokio::time::timeout;
 
-use crate::stage::{self, HASTE, PATIENCE, kill, typed};
+use crate::stage::{self, HASTE, PATIENCE, kill, told, typed};
 use crate::support::http::request;
-use crate::support::wait::wait_for;
+use crate::support::wait::{wait_for, wait_until};
 
 /// The process of a host's database, with all that it was started with.
 pub fn database(cluster: &Cluster, on: &str) -> Option<(u32, String)> {
@@ -57,9 +62,47 @@ async fn a_drained_node_stays_away_whatever_is_done_to_its_host() {
         "{screen}"
     );
 
-    let back = typed(&cluster, "n1", &["node", "undrain", "n2"]).await;
-    assert!(back.status.success(), "{back:?}");
+    told(&cluster, "n1", &["cluster", "can-stop", "n2"]).await;
+    let waiting = must_wait(&cluster, "n3").await;
+    told(&cluster, "n1", &["node", "undrain", "n2"]).await;
     assert!(is_ready(&cluster, "n2").await);
+    may_go(waiting).await;
+
+    let log = cluster.host("n2").unwrap().directory.join("database.log");
+    let mut log = fs::File::options().append(true).open(log).unwrap();
+    writeln!(log, "only n2 wrote \x1b[2J this").unwrap();
+    let logs = typed(&cluster, "n1", &["node", "logs", "n2"]).await;
+    let lines = String::from_utf8_lossy(&logs.stdout);
+    assert!(lines.contains("only n2 wrote  [2J this"), "{logs:?}");
+
+    // As a package does it. The daemon that is stopped may lead.
+    cluster.host_mut("n2").unwrap().stop().await.unwrap();
+    let waiting = must_wait(&cluster, "n3").await;
+    cluster.start_daemon("n2").unwrap();
+    may_go(waiting).await;
+}
+
+/// `can-stop` says no, and the same with `--wait` has said why it waits.
+async fn must_wait(cluster: &Cluster, node: &str) -> Child {
+    let asks = ["cluster", "can-stop", node];
+    wait_until(PATIENCE, "it says no", async || {
+        typed(cluster, "n1", &asks).await.status.code() == Some(3)
+    })
+    .await;
+    let mut command = stage::command(cluster, "n1");
+    command.args(asks).arg("--wait").stderr(Stdio::piped());
+    let mut waiting = command.kill_on_drop(true).spawn().unwrap();
+    let mut said = BufReader::new(waiting.stderr.as_mut().unwrap()).lines();
+    let first = timeout(PATIENCE, said.next_line()).await.unwrap().unwrap();
+    assert_eq!(first, Some(format!("{node} must not be stopped now")));
+    waiting
+}
+
+/// After its no, it ends with yes.
+async fn may_go(waiting: Child) {
+    let ended = timeout(PATIENCE, waiting.wait_with_output()).await;
+    let ended = ended.unwrap().unwrap();
+    assert!(ended.status.success(), "{ended:?}");
 }
 
 /// Says the same to each host's configuration, and restarts the databases.

@@ -136,13 +136,18 @@ pub fn signal(pid: u32, signal: Signal) {
     let _ = kill_process(pid, signal);
 }
 
+/// The program as somebody on a host starts it, without arguments yet.
+pub fn command(cluster: &Cluster, on: &str) -> tokio::process::Command {
+    let mut command = cluster.tools.command();
+    let socket = cluster.host(on).unwrap().directory.join("control.sock");
+    command.env("AEGIS_UPDATES_CONTROL_SOCKET", socket);
+    command
+}
+
 /// What somebody types on a host.
 pub async fn typed(cluster: &Cluster, on: &str, arguments: &[&str]) -> Output {
     let host = cluster.host(on).unwrap();
-    let mut command = cluster.tools.command();
-    let socket = host.directory.join("control.sock");
-    command.env("AEGIS_UPDATES_CONTROL_SOCKET", socket);
-    host.run(command, arguments).await.unwrap()
+    host.run(command(cluster, on), arguments).await.unwrap()
 }
 
 pub async fn told(cluster: &Cluster, on: &str, arguments: &[&str]) {
