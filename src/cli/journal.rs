@@ -74,6 +74,9 @@ pub struct List {
     /// Only what is older than this place, as in 1234.0
     #[arg(long)]
     before: Option<Place>,
+    /// Without the steps of single nodes, and who leads: for a look at a whole week
+    #[arg(long, conflicts_with = "all")]
+    overview: bool,
     /// Every record, with its place and fields
     #[arg(short = 'v', long)]
     all: bool,
@@ -132,6 +135,7 @@ async fn list(session: &Session, asked: &List) -> Done {
         let mut query = words.clone();
         query.push(("order", "newest".to_owned()));
         query.push(("brief", is_brief.to_string()));
+        query.extend(asked.overview.then(|| ("overview", "true".to_owned())));
         query.push(("limit", left.min(PAGE).to_string()));
         let page = page(session, query, journal.next_cursor).await?;
         journal.records.extend(page.records);
@@ -359,8 +363,9 @@ impl List {
             .iter()
             .map(|(name, value)| format!(" --{name} {value}"));
         let all = if self.all { " --all" } else { "" };
+        let overview = if self.overview { " --overview" } else { "" };
         format!(
-            "aegis-updates journal list{} --limit {}{all} --before {next}",
+            "aegis-updates journal list{} --limit {}{all}{overview} --before {next}",
             flags.collect::<String>(),
             self.limit()
         )

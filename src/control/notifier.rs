@@ -16,10 +16,16 @@ use super::service::{Order, Place, Service as _};
 use crate::agent::outgoing::{Trust, builder, cause};
 use crate::agent::program;
 use crate::base::duration::told;
+use crate::base::ids::NodeName;
+use crate::base::text::few;
+use crate::decision::waiting::purpose;
 use crate::journal::fact::Fact;
 use crate::journal::record::{Record, who};
+use crate::journal::words::{became, because};
 use crate::machine::commands::KeepNotified;
 use crate::machine::state::State;
+use crate::plans::plan::Plan;
+use crate::plans::spec::Kind;
 
 /// The journal is looked at this often where nothing was to be told.
 const LAP: Duration = Duration::from_secs(1);
@@ -148,24 +154,59 @@ pub fn message(state: &State, record: &Record) -> Option<Message> {
         _ => return None,
     };
     let (plan, _) = record.fact.about();
-    let cost = plan
-        .and_then(|id| state.plans.get(&id))
-        .map(|plan| plan.cost);
-    let cost = cost.filter(|cost| cost.away_most > 0).map(|cost| {
-        let (most, longest) = (cost.away_most, told(cost.away_longest_ms));
-        format!("out of the balancer: {most} at a time, {longest} at the longest")
-    });
+    let plan = plan.and_then(|id| state.plans.get(&id));
+    // Whoever is woken by it has no list of plans at hand.
+    let text = match (&record.fact, plan) {
+        (
+            Fact::PlanStatus {
+                from, to, detail, ..
+            },
+            Some(plan),
+        ) => {
+            format!(
+                "{} ({}) {}{}",
+                subject(plan),
+                plan.id,
+                became(from, to),
+                because(detail)
+            )
+        }
+        (other, _) => other.sentence()?,
+    };
+    let cost = plan.filter(|_| event != "plan_began");
+    let cost = cost.and_then(|plan| cost_until_now(state, plan));
     let cluster = state.head.cluster.as_ref();
     Some(Message {
         id: format!("{}.{}", record.index, record.ordinal),
         cluster: cluster.map_or_else(String::new, |cluster| cluster.id.clone()),
         event,
         at_unix_ms: record.wall_ms,
-        text: record.fact.sentence()?,
+        text,
         by: who(&record.actor).to_owned(),
         reason: record.reason.clone(),
         cost,
         help,
+    })
+}
+
+fn subject(plan: &Plan) -> String {
+    let names: Vec<&str> = plan.nodes.keys().map(NodeName::as_str).collect();
+    match plan.kind {
+        Kind::Update | Kind::Rollback => purpose(plan),
+        Kind::Restart | Kind::Drain => format!("{} of {}", purpose(plan), few(&names)),
+    }
+}
+
+fn cost_until_now(state: &State, plan: &Plan) -> Option<String> {
+    let mut plan = plan.clone();
+    // A node that is still out has not been counted yet.
+    if !plan.status.is_final() {
+        plan.end_count(state.run_ms());
+    }
+    let (most, longest) = (plan.cost.away_most, told(plan.cost.away_longest_ms));
+    let all = state.nodes.len();
+    (most > 0).then(|| {
+        format!("out of the balancer: {most} of {all} nodes at a time, {longest} at the longest")
     })
 }
 

@@ -17,6 +17,7 @@ use crate::api::when::Moment;
 use crate::base::digest::Digest;
 use crate::base::ids::{NodeName, PlanId};
 use crate::control::service::Order;
+use crate::journal::fact::Fact;
 use crate::journal::family::Family;
 use crate::journal::record::{Record, is_by};
 use crate::machine::commands;
@@ -53,6 +54,8 @@ struct Wanted {
     until_ms: Option<u64>,
     /// Each moment once, as people read it.
     brief: bool,
+    /// Without the steps of single nodes, and who leads.
+    overview: bool,
 }
 
 /// `cursor` is the last place that the page before looked at.
@@ -96,6 +99,16 @@ fn order(text: &str) -> Result<Order, Problem> {
     })
 }
 
+fn is_step(fact: &Fact) -> bool {
+    matches!(
+        fact,
+        Fact::Granted { .. }
+            | Fact::StepEntered { .. }
+            | Fact::Answered { .. }
+            | Fact::TermOpened { .. }
+    )
+}
+
 impl Wanted {
     fn of(call: &Call) -> Result<Self, Problem> {
         let now_ms = call.api.core.wall_ms();
@@ -104,6 +117,7 @@ impl Wanted {
             Ok(moment.map(|moment| moment.wall_ms(now_ms)))
         };
         let brief: Option<bool> = call.query.parsed("brief", Kind::MalformedParameter)?;
+        let overview: Option<bool> = call.query.parsed("overview", Kind::MalformedParameter)?;
         Ok(Self {
             plan: call.query.parsed("plan", Kind::MalformedPlanId)?,
             family: family(call)?,
@@ -112,6 +126,7 @@ impl Wanted {
             since_ms: moment("since")?,
             until_ms: moment("until")?,
             brief: brief.unwrap_or_default(),
+            overview: overview.unwrap_or_default(),
         })
     }
 
@@ -133,6 +148,7 @@ impl Wanted {
                 .until_ms
                 .is_none_or(|until_ms| record.wall_ms <= until_ms)
             && !(self.brief && record.fact.sentence().is_none())
+            && !(self.overview && is_step(&record.fact))
     }
 
     /// True when nothing that is wanted comes after it in that order: the log's clock never goes back.
@@ -175,7 +191,6 @@ impl Wanted {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::journal::fact::Fact;
     use crate::plans::spec::Kind;
 
     /// One a second, each of another plan.

@@ -139,7 +139,7 @@ facts! {
     RollsHeld { reason: String, until_wall_ms: u64 }
         about () => say!("nothing is rolled for a while: {reason}");
     HoldReleased { of: Vec<String> }
-        about () => say!("releases may be rolled again, as far as {} held them up", of.join(" and "));
+        about () => say!("the hold by {} is lifted", of.join(" and "));
     ScopeKept {
         scope: NodeName,
         nodes: BTreeSet<NodeName>,

@@ -5,103 +5,122 @@ use std::sync::{Arc, Mutex};
 
 use aegis_updates::control::notifier::signature;
 use aegis_updates_testbed::releases::Recipe;
+use axum::Router;
+use axum::extract::{Path, State};
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::IntoResponse;
+use axum::routing::post;
 use serde_json::Value;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 
-use crate::stage::{self, HASTE, PATIENCE, typed};
-use crate::support::release::reference_node;
+use crate::stage::{self, HASTE, PATIENCE, told};
 use crate::support::wait::wait_for;
 
 const SECRET: &str = "only-theirs";
 
-type Taken = Arc<Mutex<Vec<Value>>>;
-
-/// Refuses the first message, and takes all others.
-async fn webhook(listener: TcpListener, taken: Taken) {
-    let mut refuses = true;
-    loop {
-        let (mut stream, _) = listener.accept().await.unwrap();
-        let (head, body) = request(&mut stream).await;
-        let signed = head
-            .lines()
-            .find_map(|line| line.strip_prefix("x-aegis-updates-signature: "));
-        let time = signed.and_then(|signed| signed.strip_prefix("t=")?.split(',').next());
-        let time = time.unwrap().parse().unwrap();
-        assert_eq!(signed, Some(signature(SECRET, time, &body).as_str()));
-        let status = match std::mem::take(&mut refuses) {
-            true => "503 Service Unavailable",
-            false => {
-                taken
-                    .lock()
-                    .unwrap()
-                    .push(serde_json::from_str(&body).unwrap());
-                "204 No Content"
-            }
-        };
-        let answer = format!("HTTP/1.1 {status}\r\ncontent-length: 0\r\nconnection: close\r\n\r\n");
-        stream.write_all(answer.as_bytes()).await.unwrap();
-    }
+/// One try of a daemon.
+#[derive(Debug, Clone)]
+struct Came {
+    /// Each host posts to a path of its own name.
+    path: String,
+    is_signed: bool,
+    is_taken: bool,
+    message: Value,
 }
 
-async fn request(stream: &mut TcpStream) -> (String, String) {
-    let mut text = String::new();
-    let mut buffer = [0; 4096];
-    loop {
-        let read = stream.read(&mut buffer).await.unwrap();
-        text.push_str(&String::from_utf8_lossy(&buffer[..read]));
-        let Some((head, body)) = text.split_once("\r\n\r\n") else {
-            continue;
-        };
-        let long = head
-            .lines()
-            .find_map(|line| line.strip_prefix("content-length: "));
-        if body.len() >= long.unwrap().parse().unwrap() {
-            return (head.to_owned(), body.to_owned());
-        }
-    }
+#[derive(Default)]
+struct Hook {
+    came: Vec<Came>,
+    /// The leader that was killed.
+    dead: Option<String>,
+}
+
+type Shared = Arc<Mutex<Hook>>;
+
+/// Redirects the first message. That of the roll's end it takes only once a leader was killed, and from another.
+async fn hook(
+    State(hook): State<Shared>,
+    Path(path): Path<String>,
+    headers: HeaderMap,
+    body: String,
+) -> impl IntoResponse {
+    let signed = headers["x-aegis-updates-signature"].to_str().unwrap();
+    let time = signed.trim_start_matches("t=").split(',').next().unwrap();
+    let message: Value = serde_json::from_str(&body).unwrap();
+    let mut hook = hook.lock().unwrap();
+    let is_successor = hook.dead.as_ref().is_some_and(|dead| *dead != path);
+    let status = match message["event"].as_str() {
+        _ if hook.came.is_empty() => StatusCode::TEMPORARY_REDIRECT,
+        Some("plan_completed") if !is_successor => StatusCode::SERVICE_UNAVAILABLE,
+        _ => StatusCode::NO_CONTENT,
+    };
+    hook.came.push(Came {
+        path,
+        is_signed: signed == signature(SECRET, time.parse().unwrap(), &body),
+        is_taken: status.is_success(),
+        message,
+    });
+    (status, [("location", "/elsewhere")])
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_message_comes_for_each_event_whoever_leads() {
     let mut cluster = stage::cluster().await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let url = format!("http://{}/hook", listener.local_addr().unwrap());
-    let taken = Taken::default();
-    tokio::spawn(webhook(listener, taken.clone()));
+    let address = listener.local_addr().unwrap();
+    let shared = Shared::default();
+    let webhook = Router::new().route("/{path}", post(hook));
+    tokio::spawn(axum::serve(listener, webhook.with_state(shared.clone())).into_future());
     stage::configure(&mut cluster, "[notify]", |host| {
         let (url_file, secret_file) = (host.directory.join("url"), host.directory.join("secret"));
-        fs::write(&url_file, &url).unwrap();
+        fs::write(&url_file, format!("http://{address}/{}", host.name)).unwrap();
         fs::write(&secret_file, SECRET).unwrap();
         format!("[notify]\nurl_file = {url_file:?}\nsecret_file = {secret_file:?}")
     })
     .await;
-    let observer = stage::observe(&cluster).await;
-    let origin = cluster.origin.as_ref().unwrap();
-    let recipe = Recipe::sound("1.1.0");
-    let release = recipe.mint(&reference_node(), &origin.path("1.1.0")).await;
-    let (url, sha256) = (origin.url("1.1.0"), release.unwrap().sha256);
-    let roll = ["--yes", "roll", "1.1.0", "--url", &url, "--sha256", &sha256];
+    stage::observe(&cluster).await;
+    let (release, url) = cluster
+        .publish(&Recipe::sound("1.1.0"), "1.1.0")
+        .await
+        .unwrap();
+    let roll = [
+        "--yes",
+        "roll",
+        "1.1.0",
+        "--url",
+        &url,
+        "--sha256",
+        &release.sha256,
+    ];
     // Leadership changes in it, since the leader's node is taken as well.
-    let done = typed(&cluster, "n2", &[&roll[..], &HASTE].concat()).await;
-    assert!(done.status.success(), "{done:?}");
-    stage::all_healthy(&cluster, &observer).await;
+    told(&cluster, "n2", &[&roll[..], &HASTE].concat()).await;
 
-    let told = |name: &str| {
-        let taken = taken.lock().unwrap();
-        let about = taken.iter().filter(|message| message["event"] == name);
-        about.cloned().collect::<Vec<_>>()
+    let came = || shared.lock().unwrap().came.clone();
+    let end = |is_taken: bool| {
+        let is_it =
+            |one: &Came| one.message["event"] == "plan_completed" && one.is_taken == is_taken;
+        came().into_iter().rfind(is_it)
     };
-    wait_for(PATIENCE, "its end is told", async || {
-        (!told("plan_completed").is_empty()).then_some(())
-    })
-    .await;
-    let began = told("plan_began");
-    assert_eq!(began.len(), 1, "{began:?}");
-    assert_eq!(
-        told("plan_completed")[0]["cost"]
-            .as_str()
-            .map(|it| it.starts_with("out of")),
-        Some(true)
-    );
+    let refused = wait_for(PATIENCE, "its end is sent", async || end(false)).await;
+    cluster
+        .host_mut(&refused.path)
+        .unwrap()
+        .kill()
+        .await
+        .unwrap();
+    shared.lock().unwrap().dead = Some(refused.path);
+    let taken = wait_for(PATIENCE, "another leader sends it", async || end(true)).await;
+    assert_eq!(taken.message["id"], refused.message["id"]);
+    assert_eq!(taken.message["text"], "the roll to 1.1.0 (p-1) is done");
+    let cost = taken.message["cost"].as_str().unwrap();
+    assert!(cost.starts_with("out of the balancer: 1 of 3"), "{cost}");
+
+    let came = came();
+    let is_sound = |one: &Came| one.is_signed && one.path != "elsewhere";
+    assert!(came.iter().all(is_sound), "{came:#?}");
+    let taken: Vec<&Came> = came.iter().filter(|one| one.is_taken).collect();
+    let events: Vec<&Value> = taken.iter().map(|one| &one.message["event"]).collect();
+    assert_eq!(events, ["plan_began", "plan_completed"], "{came:#?}");
+    assert_eq!(taken[0].message["id"], came[0].message["id"]);
+    assert_ne!(taken[0].message["id"], taken[1].message["id"]);
 }

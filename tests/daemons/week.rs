@@ -2,6 +2,7 @@
 //! them. No client notices, and the journal and the messages say afterwards what happened.
 
 use std::fs;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use aegis_updates::base::duration::Millis;
@@ -12,6 +13,7 @@ use aegis_updates_testbed::load::{self, Load, Outcome};
 use aegis_updates_testbed::observer::Observer;
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::scene::{CONNECTIONS, RATE_PER_S};
+use serde_json::Value;
 
 use crate::maintenance::{database, restart};
 use crate::monitored::Prometheus;
@@ -20,6 +22,7 @@ use crate::signed::{summary, trusts, versions};
 use crate::stage::{self, HASTE, PATIENCE, kill, typed};
 use crate::support::release::reference_node;
 use crate::support::wait::{wait_for, wait_until};
+use crate::two_builds::build;
 use crate::workshop::Workshop;
 
 /// Well within the grace of a drain.
@@ -33,9 +36,28 @@ const REFUSED: i32 = 3;
 const TAKEN_BACK: i32 = 11;
 const WAITS_FOR_YOU: i32 = 13;
 
+const MESSAGES: [&str; 15] = [
+    "the drain of n2 (p-1) has begun",
+    "the drain of n2 (p-1) is done",
+    "the roll to 1.1.0 (p-2) has begun",
+    "the roll to 1.1.0 (p-2) goes back",
+    "the roll to 1.1.0 (p-2) was taken back",
+    "the roll to 1.2.0 (p-3) has begun",
+    "the roll to 1.2.0 (p-3) is paused",
+    "the roll to 1.2.0 (p-3) is done",
+    "the roll to 1.3.0 (p-4) has begun",
+    "the roll to 1.3.0 (p-4) goes back",
+    "the roll to 1.3.0 (p-4) was taken back",
+    "the restart of n1, n2, n3 (p-5) has begun",
+    "the restart of n1, n2, n3 (p-5) is done",
+    "the roll to 1.4.0 (p-6) has begun",
+    "the roll to 1.4.0 (p-6) is done",
+];
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a week takes five minutes, and needs HAProxy and Prometheus: cargo xtask nets week"]
 async fn a_week_costs_no_request() {
+    let next = build::next();
     let mut cluster = stage::cluster().await;
     let prometheus = Prometheus::start(&cluster).expect("Prometheus is installed");
     failed_orders(&cluster, 0);
@@ -65,7 +87,7 @@ async fn a_week_costs_no_request() {
     a_canary_fails_and_another_passes(&cluster).await;
     a_bad_release_at_night(&cluster).await;
     new_arguments(&cluster).await;
-    the_updater_goes_up_and_down(&mut cluster).await;
+    the_updater_goes_up_and_down(&mut cluster, next).await;
     a_window_opens(&cluster).await;
 
     let log = load.finish().await;
@@ -76,15 +98,31 @@ async fn a_week_costs_no_request() {
         .filter(failed)
         .map(ToString::to_string)
         .collect();
-    says(&cluster, DONE, &["journal", "list", "--limit", "200"]).await;
-    let messages = fs::read_to_string(messages).unwrap();
-    println!("{messages}");
+    let week = ["journal", "list", "--since", "7d", "--overview"];
+    let journal = says(&cluster, DONE, &week).await;
+    let texts = wait_for(PATIENCE, "the last end is told", async || {
+        let texts = texts(&messages);
+        texts
+            .last()?
+            .ends_with("1.4.0 (p-6) is done")
+            .then_some(texts)
+    })
+    .await;
+    println!("{}", fs::read_to_string(messages).unwrap());
     let (count, lost) = (log.sent.len(), failed.len());
     println!("net week: runs=1 violations={lost} requests={count}");
     assert!(failed.is_empty(), "{failed:#?}");
-    for told in ["plan_began", "plan_completed", "plan_rolled_back"] {
-        assert!(messages.contains(told), "{told}");
-    }
+    assert_eq!(texts, MESSAGES);
+    assert!(journal.contains("incident 4711") && !journal.contains("leaves the balancer"));
+}
+
+/// Of each message the text up to its reason. One that was sent again counts once, by its id.
+fn texts(messages: &Path) -> Vec<String> {
+    let lines = fs::read_to_string(messages).unwrap();
+    let mut all: Vec<Value> = lines.lines().filter_map(|line| line.parse().ok()).collect();
+    all.dedup_by_key(|message| message["id"].clone());
+    let what = |message: &Value| Some(message["text"].as_str()?.split(": ").next()?.to_owned());
+    all.iter().filter_map(what).collect()
 }
 
 /// Types it on `n1`, and shows it as the terminal does.
@@ -183,14 +221,12 @@ async fn new_arguments(cluster: &Cluster) {
     }
 }
 
-/// As a package does it, host by host, and back again.
-async fn the_updater_goes_up_and_down(cluster: &mut Cluster) {
+/// As a package does it, host by host: to the build of the next cluster version, and back again.
+async fn the_updater_goes_up_and_down(cluster: &mut Cluster, next: PathBuf) {
     let databases = |cluster: &Cluster| NAMES.map(|name| database(cluster, name).unwrap().0);
     let before = databases(cluster);
     let old = cluster.tools.updater.clone();
-    let new = cluster.directory().join("aegis-updates");
-    fs::copy(&old, &new).unwrap();
-    for program in [new, old] {
+    for (program, version) in [(next, 2), (old, 1)] {
         cluster.tools.updater = program;
         for name in NAMES {
             says(cluster, DONE, &["cluster", "can-stop", name, "--wait"]).await;
@@ -198,6 +234,18 @@ async fn the_updater_goes_up_and_down(cluster: &mut Cluster) {
             cluster.start_daemon(name).unwrap();
             cluster.answers(name).await.unwrap();
         }
+        wait_for(
+            PATIENCE,
+            "every member says which build it is",
+            async || {
+                let seen = cluster.api.get("/cluster/members", PATIENCE).await.ok()?;
+                let mut members = seen["members"].as_array()?.iter();
+                members
+                    .all(|member| member["supports"]["newest"] == version)
+                    .then_some(())
+            },
+        )
+        .await;
     }
     assert_eq!(databases(cluster), before);
 }

@@ -2,7 +2,7 @@
 //! an entry kind, a field to an older entry, and fields to rows. Daemons go from one to the other and back
 //! under running plans; the version is raised by command only, and then there is no rollback.
 
-mod build;
+pub mod build;
 mod digests;
 mod scene;
 
