@@ -2,11 +2,22 @@
 
 const API = "/api/v1/updates";
 const $ = (id) => document.getElementById(id);
-const SOON = 2000, LATER = 5000;
-const NODES_SHOWN = 15, WAITS_SHOWN = 6;
+// Between two looks, with a plan at work and without. Other pages share a daemon's answer for SHARED.
+const SOON = 2000, LATER = 5000, SHARED = 1000;
+const NODES_SHOWN = 15, DONE_SHOWN = 4, WAITS_SHOWN = 6;
 const WORDS = {
   ok: "OK", updating: "UPDATING", restarting: "RESTARTING", maintenance: "MAINTENANCE", going_back: "GOING BACK",
   attention: "ATTENTION", starting: "STARTING", no_quorum: "NO QUORUM",
+};
+// For whoever sees this page for the first time.
+const MEANINGS = {
+  ok: "No update is running, and nothing needs you.",
+  updating: "The nodes get the new release in turn.",
+  restarting: "The databases restart in turn.",
+  maintenance: "Somebody has taken this node out of the balancer, to work on its host.",
+  going_back: "The nodes return to the release that they ran before.",
+  attention: "This stays as it is until somebody acts.",
+  no_quorum: "Each host runs a daemon that updates its database. Until most of them answer, nothing can be updated or undone.",
 };
 const COLOURS = { ok: "good", attention: "bad", no_quorum: "bad" };
 // Between these a node is out of the balancer.
@@ -15,6 +26,12 @@ const AWAY = ["Draining", "Drained", "Flushing", "BackingUp", "Swapping", "Resta
 let role = null;
 let showsAll = false;
 let timer = null;
+// Looks follow each other, so that an older answer is never drawn over a newer one.
+let looking = Promise.resolve();
+// Ends the event stream, while that is open.
+let listening = null;
+// The plans that waited for approval at the last look.
+let awaited = "";
 // Grows while more pages ask with one token than may.
 let crowd = 1;
 // What is known of the plan whose steps are drawn.
@@ -47,7 +64,7 @@ async function read(path) {
     return await ask("GET", path);
   } catch (error) {
     if (error.status !== 503) throw error;
-    return ask("GET", `${path}?consistency=local`);
+    return ask("GET", `${path}${path.includes("?") ? "&" : "?"}consistency=local`);
   }
 }
 
@@ -64,12 +81,23 @@ function told(ms) {
 }
 
 const few = (names) => (names.length > 7 ? `${names.slice(0, 5).join(", ")} and ${names.length - 5} more` : names.join(", "));
+const serves = (node) => node.doing === "serves";
+const person = (actor) => actor.replace(/^(token|person) /, "");
 const capital = (text) => text.charAt(0).toUpperCase() + text.slice(1);
 
 function element(name, properties = {}, ...children) {
   const made = Object.assign(document.createElement(name), properties);
   made.append(...children);
   return made;
+}
+
+const line = (textContent, className = "") => element("p", { textContent, className });
+
+// What has not changed stays, and with it a selection, the focus, and a click that is under way.
+function fill(parent, children) {
+  const old = [...parent.childNodes];
+  const isSame = old.length === children.length && old.every((child, at) => child.isEqualNode(children[at]));
+  if (!isSame) parent.replaceChildren(...children);
 }
 
 function sentence(wait) {
@@ -81,24 +109,54 @@ function sentence(wait) {
 }
 
 function command(help) {
-  const copy = element("button", { className: "quiet", textContent: "copy", type: "button" });
+  // Browsers keep the clipboard from pages without TLS, but for this machine's own.
+  const copy = element("button", { className: "quiet", textContent: "copy", type: "button", hidden: !navigator.clipboard });
   copy.addEventListener("click", async () => {
-    await navigator.clipboard?.writeText(help.command);
+    await navigator.clipboard.writeText(help.command);
     copy.textContent = "copied";
   });
   return element("p", { className: "help" },
-    element("span", { textContent: `${help.when}:` }), element("code", { textContent: help.command }), copy);
+    element("span", { textContent: `${capital(help.when)}:` }), element("code", { textContent: help.command }), copy);
 }
 
 function showWaits({ verdict, waits }) {
-  // The headline says the first one already.
-  const shown = waits.filter((wait) => wait.kind !== "passing" || wait.left_ms != null);
-  $("waits").replaceChildren(...shown.slice(0, WAITS_SHOWN).map((wait, number) => {
-    const said = verdict === "attention" && number === 0 ? [] : [element("p", { textContent: sentence(wait) })];
+  const shown = waits.filter((wait) => wait.code !== "not_approved" && (wait.kind !== "passing" || wait.left_ms != null));
+  const parts = shown.slice(0, WAITS_SHOWN).map((wait, number) => {
+    // The headline says the first one already.
+    const said = verdict === "attention" && number === 0 ? [] : [line(sentence(wait))];
     return element("div", {}, ...said, ...wait.help.map(command));
-  }).filter((wait) => wait.childNodes.length > 0));
+  }).filter((wait) => wait.childNodes.length > 0);
   const more = shown.length - WAITS_SHOWN;
-  if (more > 0) $("waits").append(command({ when: `and ${more} more`, command: "aegis-updates explain" }));
+  if (more > 0) parts.push(command({ when: `and ${more} more`, command: "aegis-updates explain" }));
+  const heading = COLOURS[verdict] === "bad" && parts.length ? [element("h2", { textContent: "What to do" })] : [];
+  fill($("waits"), [...heading, ...parts]);
+}
+
+// An approval is signed with a key on the approver's own machine, so there is a command for it and no button.
+function approval(plan, waits) {
+  const { id, approved_by: by, approvals_missing: missing } = plan;
+  const nodes = plan.asked_nodes ? few(plan.asked_nodes) : "every node";
+  const risks = [
+    plan.strategy.hard_fork && "It is a hard fork: nobody is served for a moment.",
+    plan.point_of_no_return && "It is irreversible: once the first node restarts, there is no way back.",
+  ];
+  const given = `${by.length} of ${plan.approvals_needed} approvals${by.length ? `: ${by.join(", ")}` : ""}.`;
+  const helps = waits.find((wait) => wait.code === "not_approved" && wait.subject === id)?.help ?? [];
+  return element("div", {},
+    line(`${id}: ${person(plan.creator)} wants to roll ${plan.version} on ${nodes}. ${risks.filter(Boolean).join(" ")}`),
+    line(missing.length ? `${given} It cannot begin without ${missing.join(" and ")}.` : given),
+    line(`from ${plan.binary_url}`, "faint"), line(`SHA-256 ${plan.sha256}`, "faint"), ...helps.map(command));
+}
+
+async function showApprovals({ waits }) {
+  const arePending = waits.some((wait) => ["not_approved", "not_executed"].includes(wait.code));
+  const { plans } = arePending ? await read("/plans?status=Pending") : { plans: [] };
+  const waiting = plans.filter((plan) => plan.approvals_needed > 0);
+  const ids = waiting.map((plan) => plan.id).join();
+  if (ids !== awaited) $("approvals").open = waiting.length > 0;
+  awaited = ids;
+  const none = [line("No plan waits for approval. Who approved earlier ones stands under “What happened”.", "faint")];
+  fill($("approvals").lastElementChild, waiting.length ? waiting.map((plan) => approval(plan, waits)) : none);
 }
 
 // Each node's way through the plan, from the journal.
@@ -121,7 +179,7 @@ function tracks(records) {
 // Of many nodes only the newest steps: the whole plan has tens of thousands of records.
 async function followed(plan, areMany) {
   if (plan && areMany) {
-    const page = await ask("GET", `/journal?order=newest&limit=200&plan=${plan}`);
+    const page = await ask("GET", `/journal?order=newest&limit=100&plan=${plan}`);
     return tracks(page.records.reverse());
   }
   if (drawn.plan !== plan) drawn = { plan, cursor: null, records: [] };
@@ -147,22 +205,26 @@ function track(steps, from, until) {
   return element("div", { className: "track" }, ...parts);
 }
 
+// Of many nodes: those that do anything else than serve, and the last few that were done.
+function notable(nodes, steps) {
+  const began = (node) => steps.get(node.node)?.[0]?.begin ?? 0;
+  const sorted = nodes.toSorted((a, b) => serves(a) - serves(b) || began(b) - began(a));
+  const done = sorted.filter((node) => serves(node) && began(node)).slice(0, DONE_SHOWN);
+  const shown = [...sorted.filter((node) => !serves(node)), ...done].slice(0, NODES_SHOWN);
+  return [sorted, showsAll ? sorted : shown];
+}
+
 function showNodes(nodes, steps) {
-  const isCalm = (node) => node.doing === "serves" && !steps.get(node.node)?.length;
-  const isWell = (node) => node.doing === "serves";
-  const moved = nodes.filter((node) => !isCalm(node)).sort((a, b) => isWell(a) - isWell(b));
-  // Of many, those that anything is to be said of.
-  const sorted = nodes.length > NODES_SHOWN ? [...moved, ...nodes.filter(isCalm)] : nodes;
-  const shown = showsAll || sorted === nodes ? sorted : moved.slice(0, NODES_SHOWN);
-  const begins = [...steps.values()].flat().map((step) => step.begin);
-  const ends = [...steps.values()].flat().map((step) => step.end ?? Date.now());
+  const [sorted, shown] = nodes.length > NODES_SHOWN ? notable(nodes, steps) : [nodes, nodes];
+  const all = shown.flatMap((node) => steps.get(node.node) ?? []);
+  const [begins, ends] = [all.map((step) => step.begin), all.map((step) => step.end ?? Date.now())];
   const [from, until] = [Math.min(...begins), Math.max(...ends)];
   $("nodes").replaceChildren(...shown.map((node) => {
     const long = node.left_ms >= 1000 ? ` for another ${told(node.left_ms)}`
       : node.for_ms >= 1000 ? `, for ${told(node.for_ms)}` : "";
     const balancer = node.in_balancer == null ? "" : node.in_balancer ? "in" : "out";
     const title = { in: "in the balancer", out: "out of the balancer" }[balancer] ?? "its daemon is silent";
-    const row = element("li", {},
+    const row = element("li", { className: /^(is not healthy|does not serve)/.test(node.doing) ? "ill" : "" },
       element("span", { className: `dot ${balancer}`, title }),
       element("span", { className: "name", textContent: node.node }),
       element("span", { className: "version", textContent: node.version ?? "-" }),
@@ -176,12 +238,16 @@ function showNodes(nodes, steps) {
   const versions = new Map();
   for (const { version } of sorted.slice(shown.length)) versions.set(version, (versions.get(version) ?? 0) + 1);
   const rest = [...versions].map(([version, count]) => `${count} on ${version ?? "an unknown version"}`).join(", ");
-  $("all").textContent = showsAll ? "fewer" : `show ${shown.length ? "the others" : "them"}: ${rest}`;
+  $("all").textContent = showsAll ? "fewer" : `show ${shown.length ? `the other ${more}` : "them"}: ${rest}`;
   $("legend").hidden = begins.length === 0;
+  $("span").textContent = begins.length ? `Time line of ${told(until - from)}:` : "";
+  const count = (answer) => nodes.filter((node) => (node.in_balancer ?? null) === answer).length;
+  const served = `${count(true)} of ${nodes.length} nodes get requests`;
+  $("served").textContent = count(null) ? `At least ${served}; no report from ${count(null)}` : served;
 }
 
-function button(text, title, effect, act) {
-  const made = element("button", { textContent: text, className: "act" });
+function button(text, plan, title, effect, act) {
+  const made = element("button", { textContent: text, className: "act", title: `${plan}: ${effect}` });
   made.addEventListener("click", () => {
     const dialog = $("ask");
     dialog.querySelector("h2").textContent = title;
@@ -191,8 +257,9 @@ function button(text, title, effect, act) {
     dialog.returnValue = "";
     dialog.onclose = async () => {
       if (dialog.returnValue !== "yes") return;
-      await act($("reason").value.trim()).catch(complain);
-      lap();
+      $("denied").hidden = true;
+      await act($("reason").value.trim()).catch((error) => complain($("denied"), error));
+      lapIn(SHARED);
     };
     dialog.showModal();
   });
@@ -207,7 +274,7 @@ function showActs(summary) {
   const isPaused = summary.waits.some((wait) => wait.code === "paused");
   const lives = live ? [live, ...summary.beside] : [];
   if (!isPaused && summary.verdict !== "maintenance") {
-    acts.push(...lives.map((plan) => button(lives.length > 1 ? `Pause ${plan}` : "Pause", "Pause this plan?",
+    acts.push(...lives.map((plan) => button(lives.length > 1 ? `Pause ${plan}` : "Pause", plan, "Pause this plan?",
       "No further node is taken. The one in hand is put back, or finished.", steer(plan, "pause"))));
   }
   // After a loss of quorum a person has to say which way.
@@ -217,17 +284,19 @@ function showActs(summary) {
   });
   // What still holds it up would pause it again at once.
   const helps = summary.waits.flatMap((wait) => wait.help).map((help) => `${help.command} `);
-  if (helps.some((help) => help.includes(`plan resume ${live} `))) acts.push(button("Go on", "Let this plan go on?", "It goes on where it stands.", goOn));
+  if (helps.some((help) => help.includes(`plan resume ${live} `))) {
+    acts.push(button("Go on", live, "Let this plan go on?", "It goes on where it stands.", goOn));
+  }
   const isBack = summary.verdict === "going_back";
   if (update && !isBack && !update.past_no_return && (live === update.plan || (!live && update.back.length > 0))) {
     const lost = update.gives_up_writes_on.length
       ? ` What clients wrote on ${few(update.gives_up_writes_on)} since the update is given up.` : "";
     const nodes = update.back.length ? few(update.back) : "every node that was updated";
-    acts.push(button("Undo", `Go back from ${update.to} to ${update.from}?`,
+    acts.push(button(`Undo: back to ${update.from}`, update.plan, `Go back from ${update.to} to ${update.from}?`,
       `Back to what ran before, one after the other: ${nodes}.${lost}`, steer(update.plan, "rollback")));
   }
   const canAct = role !== "viewer" && summary.verdict !== "no_quorum";
-  $("acts").replaceChildren(...(canAct ? acts : []));
+  fill($("acts"), canAct ? acts : []);
 }
 
 // What a link leads to, also long after its end.
@@ -238,28 +307,59 @@ async function showPlan(id) {
     const what = plan.version ? `${plan.id} rolled ${plan.version}` : `${plan.id}, a ${plan.kind}`;
     const took = plan.took_ms == null ? "" : ` after ${told(plan.took_ms)}`;
     const why = plan.detail ? `: ${plan.detail}` : "";
-    parts.push(element("span", { textContent: `${what}, by ${plan.creator.replace(/^token /, "")}. ${plan.status}${took}${why}` }),
+    const approved = plan.approved_by.length ? `, approved by ${plan.approved_by.join(" and ")}` : "";
+    parts.push(element("span", { textContent: `${what}, by ${person(plan.creator)}${approved}. ${plan.status}${took}${why}` }),
       " ", element("a", { href: "#", textContent: "back to now" }));
   }
   $("plan").replaceChildren(...parts);
 }
 
-function showLast({ newest_update: update, verdict }) {
+// An update that did not stay must not look like a quiet day, however well the nodes are now.
+function showLast({ newest_update: update, not_begun: tried, verdict, progress }) {
   const parts = [];
-  if (update?.ended_ms_ago != null && ["ok", "attention"].includes(verdict)) {
-    const what = update.taken_back_by ? `${update.to} was taken back` : `${update.from} → ${update.to}`;
-    const by = update.taken_back_by ? "" : `, by ${update.by}`;
-    const why = update.detail ? `: ${update.detail}` : "";
-    parts.push(element("p", { textContent: `Last update: ${what}, ${told(update.ended_ms_ago)} ago${by}${why}` }));
+  const tell = (plan, what, why, isSetback) => parts.push(
+    element("p", {}, element(isSetback ? "strong" : "span", { textContent: what }), " ",
+      element("a", { href: `#${plan}`, textContent: "its steps" })),
+    ...(why ? [line(`Why: ${why}`)] : []));
+  const ago = ({ ended_ms_ago: ms }) => (ms < 5000 ? "just now" : `${told(ms)} ago`);
+  const isShown = !progress && ["ok", "attention"].includes(verdict);
+  if (isShown && tried) {
+    tell(tried.plan, `The update to ${tried.to} failed ${ago(tried)}, before it touched any node.`, tried.why, true);
+  } else if (isShown && update?.ended_ms_ago != null) {
+    const ends = { Failed: "failed", Cancelled: "was cancelled" };
+    const end = update.taken_back_by ? "was taken back" : ends[update.status];
+    const what = end ? `The update to ${update.to} ${end} ${ago(update)}.`
+      : `Last update: ${update.from} → ${update.to}, ${ago(update)}, by ${update.by}.`;
+    tell(update.plan, what, update.detail, Boolean(end));
   }
-  $("last").replaceChildren(...parts);
+  fill($("last"), parts);
+}
+
+// What stands before the first colon is what happened, and the rest is why.
+function showHeader({ verdict, headline, progress, beside, cluster, waits, stale_ms: stale }) {
+  document.querySelector("header").className = COLOURS[verdict] ?? "";
+  document.title = `${WORDS[verdict]} · ${cluster}`;
+  const [what, ...why] = verdict === "attention" ? headline.split(": ") : [headline];
+  const isAsked = verdict === "ok" && waits.some((wait) => wait.code === "not_approved");
+  const meaning = isAsked ? "An update waits for approval: see below." : MEANINGS[verdict];
+  const words = { cluster, verdict: WORDS[verdict], what, why: why.join(": "), meaning };
+  for (const [id, text] of Object.entries(words)) fill($(id), text ? [new Text(text)] : []);
+  const moves = ["updating", "restarting", "going_back"].includes(verdict) && !beside.length && progress;
+  $("progress").hidden = !moves;
+  if (moves) {
+    $("bar").firstElementChild.style.width = `${(100 * progress.done) / Math.max(progress.total, 1)}%`;
+    const left = progress.left_ms >= 1000 ? `, about ${told(progress.left_ms)} left` : "";
+    $("left").textContent = `${progress.done} of ${progress.total} nodes done${left}`;
+  }
+  $("stale").hidden = stale == null;
+  $("stale").textContent = `What is shown here was last confirmed ${told(stale ?? 0)} ago.`;
 }
 
 async function showJournal() {
   if (!$("journal").open) return;
   const page = await ask("GET", "/journal?order=newest&brief=true&limit=50");
   $("journal").querySelector("tbody").replaceChildren(...page.records.map((record) => {
-    const who = record.actor.startsWith("member") ? "the cluster" : record.actor.replace(/^token /, "");
+    const who = record.actor.startsWith("member") ? "the cluster" : person(record.actor);
     const why = record.reason && !record.told?.includes(record.reason) ? ` (${record.reason})` : "";
     const cells = [new Date(record.at).toLocaleString(), who, (record.told ?? record.fact.fact) + why];
     return element("tr", {}, ...cells.map((text) => element("td", { textContent: text })));
@@ -278,11 +378,30 @@ async function showReleases() {
     element("tr", {}, ...cells.map((text) => element("td", { textContent: text })))));
 }
 
-function complain(error) {
-  $("stale").hidden = false;
-  $("stale").textContent = error instanceof Refused
+function complain(place, error) {
+  place.hidden = false;
+  place.textContent = error instanceof Refused
     ? `${capital(error.message)}.${error.remedy ? ` ${capital(error.remedy)}.` : ""}`
     : "This daemon does not answer. What is shown is old; another member's address shows the same page.";
+}
+
+// While nothing is at work, the event stream says when something begins. It is left at its first event, so that a page
+// costs little however much is recorded. It does not replace looking: health, quorum and time left are no events.
+async function listen() {
+  if (listening) return;
+  const own = listening = new AbortController();
+  try {
+    const answer = await fetch(`${API}/journal/events`, { signal: own.signal });
+    const reader = answer.body.pipeThrough(new TextDecoderStream()).getReader();
+    for (let part = await reader.read(); answer.ok && !part.done; part = await reader.read()) {
+      if (/^data:/m.test(part.value)) return lapIn(SHARED);
+    }
+  } catch {
+    // The next look says what is wrong.
+  } finally {
+    own.abort();
+    listening = null;
+  }
 }
 
 async function look() {
@@ -290,35 +409,27 @@ async function look() {
   const linked = /^#(p-\d+)$/.exec(location.hash)?.[1];
   const live = summary.progress?.plan;
   const steps = await followed(linked ?? live, summary.nodes.length > NODES_SHOWN);
-  const colour = COLOURS[summary.verdict] ?? "";
-  document.querySelector("header").className = colour;
-  document.title = `${WORDS[summary.verdict]} · ${summary.cluster}`;
-  $("verdict").textContent = WORDS[summary.verdict];
-  $("what").textContent = summary.headline;
-  const progress = ["updating", "restarting", "going_back"].includes(summary.verdict)
-    && !summary.beside.length && summary.progress;
-  $("progress").hidden = !progress;
-  if (progress) {
-    $("bar").firstElementChild.style.width = `${(100 * progress.done) / Math.max(progress.total, 1)}%`;
-    const left = progress.left_ms ? `, about ${told(progress.left_ms)} left` : "";
-    $("left").textContent = `${progress.done} of ${progress.total}${left}`;
-  }
-  $("stale").hidden = summary.stale_ms == null;
-  $("stale").textContent = `No majority answers. This is what this daemon knew ${told(summary.stale_ms ?? 0)} ago.`;
+  showHeader(summary);
   $("link").href = `#${linked ?? live ?? ""}`;
-  $("cluster").textContent = summary.cluster;
   await showPlan(linked);
   showWaits(summary);
   showActs(summary);
   showNodes(summary.nodes, steps);
   showLast(summary);
-  await Promise.all([showJournal(), showReleases()]);
+  await Promise.all([showApprovals(summary), showJournal(), showReleases()]);
+  if (!live) listen();
   return live ? SOON : LATER;
 }
 
-async function lap() {
+function lapIn(ms) {
   clearTimeout(timer);
-  if (document.hidden) return;
+  // Many pages that were opened together do not ask together.
+  timer = setTimeout(() => { looking = looking.then(lap); }, ms * crowd * (1 + Math.random() / 4));
+}
+
+async function lap() {
+  // A browser has few connections to one address, and a daemon few streams.
+  if (document.hidden) return listening?.abort();
   let pause = LATER;
   try {
     role ??= (await ask("GET", "/whoami")).role;
@@ -330,14 +441,14 @@ async function lap() {
     if (error.status === 401) return signIn();
     $("page").hidden = false;
     if (error.status === 429) crowd = Math.min(32, crowd * 2);
-    else complain(error);
+    else complain($("stale"), error);
   }
-  // Many pages that were opened together do not ask together.
-  timer = setTimeout(lap, pause * crowd * (1 + Math.random() / 4));
+  lapIn(pause);
 }
 
 function signIn() {
   role = null;
+  listening?.abort();
   $("page").hidden = true;
   $("sign-in").hidden = false;
   $("token").focus();
@@ -350,18 +461,19 @@ $("sign-in").addEventListener("submit", async (event) => {
     $("token").value = "";
     $("refused").textContent = "";
     $("sign-in").hidden = true;
-    lap();
+    lapIn(0);
   } catch (error) {
     $("refused").textContent = capital(error.message);
   }
 });
 $("sign-out").addEventListener("click", async () => {
-  await ask("DELETE", "/session").catch(() => {});
-  signIn();
+  // Whoever is still signed in must not think otherwise.
+  await ask("DELETE", "/session").catch((error) => error.status === 401 || complain($("denied"), error));
+  lapIn(0);
 });
-$("all").addEventListener("click", () => { showsAll = !showsAll; lap(); });
-$("journal").addEventListener("toggle", lap);
-$("releases").addEventListener("toggle", lap);
-window.addEventListener("hashchange", lap);
-document.addEventListener("visibilitychange", lap);
-lap();
+$("all").addEventListener("click", () => { showsAll = !showsAll; lapIn(0); });
+$("journal").addEventListener("toggle", () => lapIn(0));
+$("releases").addEventListener("toggle", () => lapIn(0));
+window.addEventListener("hashchange", () => lapIn(0));
+document.addEventListener("visibilitychange", () => lapIn(0));
+lapIn(0);

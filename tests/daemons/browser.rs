@@ -1,155 +1,113 @@
-//! The web page, by clicking: somebody signs in, pauses a roll and undoes it.
-
-use std::net::TcpListener;
-use std::process::{Child, Command, Stdio};
+//! The web page in a real browser: somebody signs in, sees a plan wait for approval, pauses a roll, undoes it and signs out.
 
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::releases::Recipe;
-use serde_json::{Value, json};
 
-use crate::stage::{self, PATIENCE, typed};
-use crate::support::http::request;
-use crate::support::release::reference_node;
-use crate::support::wait::wait_for;
+use crate::stage::{self, told, typed};
+use crate::support::browser::Browser;
 
-/// A browser without a screen, told what to do as WebDriver has it.
-struct Browser {
-    driver: Child,
-    address: String,
-    session: String,
+/// The secret of a new token.
+pub async fn token(cluster: &Cluster, id: &str, more: &[&str]) -> String {
+    let made = typed(
+        cluster,
+        "n1",
+        &[&["token", "create", "--id", id], more].concat(),
+    )
+    .await;
+    let said = String::from_utf8_lossy(&made.stdout).into_owned();
+    let secret = said
+        .split_whitespace()
+        .find(|word| word.starts_with("aut_"));
+    secret.unwrap_or_else(|| panic!("{made:?}")).to_owned()
 }
 
-impl Browser {
-    /// `None`: this machine has none.
-    async fn open(url: &str) -> Option<Self> {
-        let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr();
-        let port = port.unwrap().port();
-        let mut command = Command::new("chromedriver");
-        command.arg(format!("--port={port}"));
-        command.stdout(Stdio::null()).stderr(Stdio::null());
-        let mut browser = Self {
-            driver: command.spawn().ok()?,
-            address: format!("127.0.0.1:{port}"),
-            session: String::new(),
-        };
-        let mut flags = vec![
-            "--headless=new",
-            "--disable-gpu",
-            "--disable-background-networking",
-        ];
-        if rustix::process::geteuid().is_root() {
-            flags.push("--no-sandbox");
-        }
-        let wanted = json!({ "capabilities": { "alwaysMatch": {
-            "goog:chromeOptions": { "args": flags },
-        } } });
-        let opened = wait_for(PATIENCE, "a browser opens", async || {
-            let opened = request("POST", &browser.address, "/session", Some(&wanted));
-            opened.await.ok()
-        });
-        let opened = opened.await.json();
-        let session = opened["value"]["sessionId"].as_str();
-        browser.session = session.unwrap_or_else(|| panic!("{opened}")).to_owned();
-        browser.say("/url", &json!({ "url": url })).await;
-        Some(browser)
-    }
-
-    async fn say(&self, what: &str, body: &Value) -> Value {
-        let path = format!("/session/{}{what}", self.session);
-        let answer = request("POST", &self.address, &path, Some(body)).await;
-        answer.unwrap().json()["value"].take()
-    }
-
-    /// What stands at this place of the page, as soon as it is there and can be used.
-    async fn with(&self, xpath: &str, act: &str, body: Value) {
-        let place = json!({ "using": "xpath", "value": xpath });
-        wait_for(PATIENCE, xpath, async || {
-            let found = self.say("/element", &place).await;
-            let id = found.as_object()?.values().next()?.as_str()?.to_owned();
-            let done = self.say(&format!("/element/{id}/{act}"), &body).await;
-            done.is_null().then_some(())
-        })
-        .await;
-    }
-
-    async fn click(&self, button: &str) {
-        let xpath = format!("//button[normalize-space()='{button}']");
-        self.with(&xpath, "click", json!({})).await;
-    }
-
-    async fn write(&self, field: &str, text: &str) {
-        let xpath = format!("//*[@id='{field}']");
-        self.with(&xpath, "value", json!({ "text": text })).await;
-    }
-
-    async fn reads(&self, verdict: &str) {
-        let script = json!({ "script": "return document.body.innerText", "args": [] });
-        wait_for(PATIENCE, verdict, async || {
-            let text = self.say("/execute/sync", &script).await;
-            text.as_str()?.contains(verdict).then_some(())
-        })
-        .await;
-    }
-
-    /// Clicks, says why, and confirms.
-    async fn act(&self, button: &str, reason: &str) {
-        self.click(button).await;
-        self.write("reason", reason).await;
-        let confirm = "//dialog//button[@value='yes']";
-        self.with(confirm, "click", json!({})).await;
-    }
-}
-
-impl Drop for Browser {
-    fn drop(&mut self) {
-        let _ = self.driver.kill();
-        let _ = self.driver.wait();
-    }
-}
-
-async fn begin_roll(cluster: &Cluster) {
-    let origin = cluster.origin.as_ref().unwrap();
-    let recipe = Recipe::sound("1.1.0");
-    let release = recipe.mint(&reference_node(), &origin.path("1.1.0")).await;
-    let (url, sha256) = (origin.url("1.1.0"), release.unwrap().sha256);
-    let roll = ["--yes", "roll", "1.1.0", "--url", &url, "--sha256", &sha256];
-    let slowly = [
-        "--soak",
-        "30s",
-        "--drain-grace",
-        "500ms",
-        "--ready-settle",
-        "300ms",
+/// Gives the exit code.
+pub async fn roll(cluster: &Cluster, recipe: &Recipe, flags: &[&str]) -> Option<i32> {
+    let version = &recipe.version;
+    let (release, url) = cluster.publish(recipe, version).await.unwrap();
+    let roll = [
+        "--yes",
+        "roll",
+        version,
+        "--url",
+        &url,
+        "--sha256",
+        &release.sha256,
     ];
-    let begun = typed(cluster, "n1", &[&roll[..], &slowly, &["--detach"]].concat()).await;
-    assert!(begun.status.success(), "{begun:?}");
+    let waits = ["--drain-grace", "1500ms", "--ready-settle", "300ms"];
+    let ended = typed(cluster, "n1", &[&roll[..], &waits, flags].concat()).await;
+    println!("{}", String::from_utf8_lossy(&ended.stderr));
+    ended.status.code()
+}
+
+/// Alice makes p-1, and it begins once Bob has approved it.
+async fn approved_roll(cluster: &Cluster, browser: &Browser, alice: &str) {
+    let file = |name: &str| cluster.directory().join(name).display().to_string();
+    let (key, public, alices, bobs) = (file("key"), file("key.pub"), file("alice"), file("bob"));
+    told(cluster, "n1", &["release", "keygen", &key]).await;
+    let bob = token(cluster, "bob", &["--role", "approver", "--key", &public]).await;
+    std::fs::write(&alices, alice).unwrap();
+    std::fs::write(&bobs, bob).unwrap();
+    told(
+        cluster,
+        "n1",
+        &["--yes", "cluster", "set", "--approvals", "1"],
+    )
+    .await;
+    let slowly = ["--soak", "60s", "--detach", "--token-file", &alices];
+    assert_eq!(
+        roll(cluster, &Recipe::sound("1.1.0"), &slowly).await,
+        Some(13)
+    );
+    browser.reads("alice wants to roll 1.1.0").await;
+    browser.reads("0 of 1 approvals").await;
+    let approve = [
+        "--yes",
+        "plan",
+        "approve",
+        "p-1",
+        "--key",
+        &key,
+        "--token-file",
+        &bobs,
+    ];
+    told(cluster, "n1", &approve).await;
+    browser.reads("1 of 1 approvals: bob").await;
+    told(cluster, "n1", &["--yes", "plan", "execute", "p-1"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_roll_is_paused_and_undone_by_clicking() {
-    let cluster = stage::cluster().await;
-    stage::observe(&cluster).await;
-    let made = ["token", "create", "--id", "alice", "--role", "operator"];
-    let made = typed(&cluster, "n1", &made).await;
-    let said = String::from_utf8_lossy(&made.stdout).into_owned();
-    let token = said
-        .split_whitespace()
-        .find(|word| word.starts_with("aut_"));
-    let page = format!("http://{}/", cluster.hosts[1].ports.api.address());
-    let Some(browser) = Browser::open(&page).await else {
+    let Some(browser) = Browser::start().await else {
         println!("skipped: needs chromedriver and chromium");
         return;
     };
-    browser.write("token", token.unwrap()).await;
-    browser.click("Sign in").await;
-    browser.reads("OK").await;
-    begin_roll(&cluster).await;
-    browser.reads("UPDATING").await;
+    let cluster = stage::cluster().await;
+    stage::observe(&cluster).await;
+    let alice = token(&cluster, "alice", &["--role", "operator"]).await;
+    let port = cluster.hosts[1].ports.api.number;
+    browser.open(&format!("stranger.example:{port}")).await;
+    browser.reads("unknown_host").await;
+    browser.sign_in(&format!("localhost:{port}"), &alice).await;
+    browser.reads("3 nodes on 1.0.0").await;
 
+    approved_roll(&cluster, &browser, &alice).await;
+    browser.reads("UPDATING").await;
+    let streams = "performance.getEntriesByType('resource').some((got) => got.name.endsWith('/journal/events'))";
+    assert_eq!(browser.value(streams).await, true);
+    // Only then is there something to undo.
+    browser.reads("is watched for another").await;
     browser.act("Pause", "clients complain").await;
     browser.reads("ATTENTION").await;
+    let shown = browser.value("document.body.innerText").await.to_string();
+    let explained = typed(&cluster, "n3", &["explain", "p-1"]).await.stdout;
+    for said in [shown, String::from_utf8(explained).unwrap()] {
+        assert_eq!(said.matches("clients complain").count(), 1, "{said}");
+    }
     browser.act("Undo", "it is slower — back").await;
     browser.reads("1.1.0 was taken back").await;
+    browser.click("Sign out").await;
+    browser.reads("Sign in").await;
 
     let journal = typed(&cluster, "n3", &["journal", "list", "--by", "alice"]).await;
     let journal = String::from_utf8_lossy(&journal.stdout).into_owned();

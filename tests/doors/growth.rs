@@ -25,6 +25,7 @@ use tokio::time::{Instant, sleep};
 use super::http::Ask;
 use super::rig::{ME, Rig};
 use super::scene::{healthy, old, secret_of, spec, submission};
+use crate::support::browser::Browser;
 
 const STEPS: [Step; 7] = [
     Step::BackingUp,
@@ -78,6 +79,38 @@ async fn an_hour_with_a_thousand_nodes() {
     );
     roll.play().await;
     roll.rig.end().await;
+}
+
+/// Screenshots in the middle of the roll.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "for people: `cargo xtask measure page`"]
+async fn page() {
+    let browser = Browser::start().await.expect("chromedriver is installed");
+    let mut roll = Roll::of(1_000, Duration::ZERO).await;
+    roll.stage().await;
+    for _ in 0..140 {
+        roll.next().await;
+    }
+    roll.pace = SECOND / 2;
+    // The page draws the last few, and they should have taken their time.
+    for _ in 0..4 {
+        roll.next().await;
+    }
+    let (address, token) = (roll.rig.api.clone(), secret_of(Role::Operator));
+    let goes_on = async {
+        loop {
+            roll.next().await;
+        }
+    };
+    let looks = async {
+        browser.sign_in(&address, &token).await;
+        browser.reads("restarts").await;
+        browser.photograph("thousand-nodes").await;
+    };
+    tokio::select! {
+        () = goes_on => {}
+        () = looks => {}
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -138,6 +171,15 @@ impl Roll {
     }
 
     async fn play(&mut self) {
+        let plan = self.stage().await;
+        while self.rig.state().live_plan().is_some() {
+            self.next().await;
+        }
+        assert_eq!(self.rig.state().plans[&plan].status, Status::Completed);
+    }
+
+    /// A plan begins, and every node gets its release.
+    async fn stage(&mut self) -> PlanId {
         let names: Vec<NodeName> = self.rig.state().nodes.keys().cloned().collect();
         self.rig.create(spec(None, Strategy::default())).await;
         let plan = PlanId(self.rig.state().head.next_plan);
@@ -167,20 +209,22 @@ impl Roll {
             )
             .await;
         }
-        while self.rig.state().live_plan().is_some() {
-            let (replica, state) = (self.rig.member_service.replica(), self.rig.state());
-            let decided = decide(
-                &state,
-                &replica.evidence().view(&state, &replica.consensus()),
-            );
-            let Some(Command::Grant(grant)) = decided.proposal else {
-                panic!("{decided:?}");
-            };
-            let name = grant.node.clone();
-            self.put(ME, grant.into()).await;
-            self.update(&name).await;
-        }
-        assert_eq!(self.rig.state().plans[&plan].status, Status::Completed);
+        plan
+    }
+
+    /// Updates the node whose turn it is.
+    async fn next(&mut self) {
+        let (replica, state) = (self.rig.member_service.replica(), self.rig.state());
+        let decided = decide(
+            &state,
+            &replica.evidence().view(&state, &replica.consensus()),
+        );
+        let Some(Command::Grant(grant)) = decided.proposal else {
+            panic!("{decided:?}");
+        };
+        let name = grant.node.clone();
+        self.put(ME, grant.into()).await;
+        self.update(&name).await;
     }
 
     async fn update(&mut self, name: &NodeName) {

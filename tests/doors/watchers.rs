@@ -15,14 +15,15 @@ use super::rig::{ME, Rig};
 use super::scene::{PLAN, spec, token};
 
 const NODES: u64 = 1_000;
-const WATCHERS: [usize; 3] = [0, 1, 100];
+/// Clients of the command line, and open pages.
+const WATCHERS: [(usize, usize); 4] = [(0, 0), (1, 0), (100, 0), (0, 100)];
 /// Each number of watchers has its turn in each round, so that a slower minute of the host is everybody's.
 const ROUNDS: usize = 5;
 const CLIENTS: usize = 64;
 /// Of entries, by each client.
 const PAIRS: usize = 40;
 /// What an open page asks, and how often, while something is rolled.
-const PAGE: [&str; 2] = ["/summary", "/journal?order=oldest&limit=10&plan=p-1"];
+const PAGE: [&str; 2] = ["/summary", "/journal?order=newest&limit=100&plan=p-1"];
 const LAP: Duration = Duration::from_secs(2);
 /// Until all of them are connected and wait.
 const SETTLE: Duration = Duration::from_millis(500);
@@ -51,32 +52,34 @@ async fn watchers() {
         }
         println!("round {round}: {rates:.0?}");
     }
-    for (watchers, rates) in WATCHERS.iter().zip(&mut rates) {
+    for ((watchers, pages), rates) in WATCHERS.iter().zip(&mut rates) {
         rates.sort_unstable_by(f64::total_cmp);
         let median = rates[ROUNDS / 2];
-        println!("measure watchers: nodes={NODES} watchers={watchers} entries={median:.0}/s");
+        println!(
+            "measure watchers: nodes={NODES} watchers={watchers} pages={pages} entries={median:.0}/s"
+        );
     }
     rig.end().await;
 }
 
-/// By turns as `execute --wait`, `plan watch` and an open page do, from now on; they end when the set is dropped.
-fn watch(rig: &Rig, watchers: usize, newest: u64) -> JoinSet<()> {
+/// From now on; they end when the set is dropped. Watchers do by turns as `execute --wait` and `plan watch` do.
+fn watch(rig: &Rig, (watchers, pages): (usize, usize), newest: u64) -> JoinSet<()> {
     let mut watching = JoinSet::new();
-    for number in 0..watchers {
-        if number % 3 == 2 {
-            let api = rig.api.clone();
-            watching.spawn(async move {
-                loop {
-                    for path in PAGE {
-                        let ask = Ask::get(path).header("cache-control", "max-age=1");
-                        ask.send(&api).await;
-                    }
-                    sleep(LAP).await;
+    for number in 0..pages {
+        let api = rig.api.clone();
+        watching.spawn(async move {
+            sleep(LAP.mul_f64(number as f64 / pages as f64)).await;
+            loop {
+                for path in PAGE {
+                    let ask = Ask::get(path).header("cache-control", "max-age=1");
+                    ask.send(&api).await;
                 }
-            });
-            continue;
-        }
-        let ask = match number % 3 {
+                sleep(LAP).await;
+            }
+        });
+    }
+    for number in 0..watchers {
+        let ask = match number % 2 {
             0 => Ask::post("/execute?wait=true", json!({ "plan_id": PLAN })),
             _ => Ask::get(&format!("/plans/{PLAN}/events"))
                 .header("last-event-id", &format!("{newest}.0")),

@@ -44,11 +44,24 @@ pub async fn request_with(
     body: Option<&Value>,
     headers: &[(&str, &str)],
 ) -> Result<Answer, String> {
-    let answer = exchange(method, address, path, body, headers).await;
+    let answer = exchange(LIMIT, method, address, path, body, headers).await;
+    answer.map_err(|error| format!("{method} {address}{path}: {error}"))
+}
+
+/// For a server that may take longer.
+pub async fn request_within(
+    limit: Duration,
+    method: &str,
+    address: &str,
+    path: &str,
+    body: Option<&Value>,
+) -> Result<Answer, String> {
+    let answer = exchange(limit, method, address, path, body, &[]).await;
     answer.map_err(|error| format!("{method} {address}{path}: {error}"))
 }
 
 async fn exchange(
+    limit: Duration,
     method: &str,
     address: &str,
     path: &str,
@@ -66,8 +79,8 @@ async fn exchange(
     }
     let body = body.map(Value::to_string).unwrap_or_default();
     let request = request.body(Full::new(Bytes::from(body)))?;
-    let mut link = Link::connect(address, LIMIT).await?;
-    let answer = link.exchange(request, LIMIT).await?;
+    let mut link = Link::connect(address, limit).await?;
+    let answer = link.exchange(request, limit).await?;
     Ok(Answer {
         status: answer.status().as_u16(),
         body: answer.into_body(),

@@ -4,6 +4,7 @@
 // Each test executable compiles its own copy of this module and uses a part of it.
 #![allow(dead_code)]
 
+pub mod browser;
 pub mod http;
 pub mod node;
 pub mod origin;

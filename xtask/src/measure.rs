@@ -1,24 +1,28 @@
-//! `cargo xtask measure`: figures of leadership on real daemons, and of what watchers cost, one line each. What is
-//! measured, and how, is in tests/daemons/measure and tests/doors/watchers.rs.
+//! `cargo xtask measure`: figures of leadership on real daemons, and of what watchers cost, one line each; and
+//! screenshots of the web page. What is measured, and how, is in tests/daemons/measure and tests/doors/watchers.rs.
 
 use crate::setup::{self, FEATURES};
 use crate::step::{Failure, run};
 
 const KNOWN: &str = "failover [--frozen] [--count N] | handoff [--count N] | calm [--minutes N] [--busy THREADS] \
-     | away [--count N] | idle [--seconds N] | sharing [--megabytes N] | watchers | crowd [--minutes N], and with real daemons --program FILE to measure another build of them";
+     | away [--count N] | idle [--seconds N] | sharing [--megabytes N] | watchers | page | crowd [--minutes N], and with real daemons --program FILE to measure another build of them";
 
 pub fn verb(arguments: &[String]) -> Result<(), Failure> {
     let usage = || Failure(format!("measure knows {KNOWN}"));
     let (what, mut rest) = arguments.split_first().ok_or_else(usage)?;
-    let (tests, test) = match what.as_str() {
-        "failover" => ("daemons", "measure::failover::failover"),
-        "handoff" => ("daemons", "measure::leadership::handoff"),
-        "away" => ("daemons", "measure::away::away"),
-        "calm" => ("daemons", "measure::leadership::calm"),
-        "idle" => ("daemons", "measure::idle::idle"),
-        "sharing" => ("daemons", "measure::sharing::sharing"),
-        "watchers" => ("doors", "watchers::watchers"),
-        "crowd" => ("doors", "growth::an_hour_with_a_thousand_nodes"),
+    let tests: &[(&str, &str)] = match what.as_str() {
+        "failover" => &[("daemons", "measure::failover::failover")],
+        "handoff" => &[("daemons", "measure::leadership::handoff")],
+        "away" => &[("daemons", "measure::away::away")],
+        "calm" => &[("daemons", "measure::leadership::calm")],
+        "idle" => &[("daemons", "measure::idle::idle")],
+        "sharing" => &[("daemons", "measure::sharing::sharing")],
+        "watchers" => &[("doors", "watchers::watchers")],
+        "page" => &[
+            ("daemons", "measure::page::page"),
+            ("doors", "growth::page"),
+        ],
+        "crowd" => &[("doors", "growth::an_hour_with_a_thousand_nodes")],
         _ => return Err(usage()),
     };
     let mut variables = Vec::new();
@@ -54,10 +58,12 @@ pub fn verb(arguments: &[String]) -> Result<(), Failure> {
         .cargo()
         .args(["build", "--workspace", "--bins", "--examples"])
         .args(FEATURES))?;
-    run(ready
-        .cargo()
-        .envs(variables)
-        .args(["test", "--test", tests])
-        .args(FEATURES)
-        .args(["--", "--ignored", "--exact", test, "--nocapture"]))
+    tests.iter().try_for_each(|(binary, test)| {
+        run(ready
+            .cargo()
+            .envs(variables.clone())
+            .args(["test", "--test", binary])
+            .args(FEATURES)
+            .args(["--", "--ignored", "--exact", test, "--nocapture"]))
+    })
 }

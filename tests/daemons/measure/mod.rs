@@ -5,6 +5,7 @@ mod away;
 mod failover;
 mod idle;
 mod leadership;
+mod page;
 mod sharing;
 mod writers;
 
