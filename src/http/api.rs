@@ -11,8 +11,8 @@ use super::kind::Kind;
 use super::limiter::Limiter;
 use super::names::Names;
 use super::session::Sessions;
+use super::shared::Shared;
 use crate::access::principal::Principal;
-use crate::api::summary::Summary;
 use crate::control::cache::Cache;
 use crate::control::service::Service;
 
@@ -29,8 +29,7 @@ pub struct Api {
     pub core: Arc<dyn Service>,
     pub cache: Cache,
     pub watchers: Arc<Semaphore>,
-    /// The newest answer to open pages, which share it.
-    pub shown: Mutex<Option<(Instant, Summary)>>,
+    pub(super) shared: Shared,
     pub(super) names: Names,
     pub(super) sessions: Sessions,
     limiter: Mutex<Limiter>,
@@ -51,7 +50,7 @@ impl Api {
             core,
             cache: Cache::default(),
             watchers: Arc::new(Semaphore::new(WATCHERS_MAX)),
-            shown: Mutex::default(),
+            shared: Shared::default(),
             names,
             sessions: Sessions::default(),
             limiter: Mutex::new(limiter),

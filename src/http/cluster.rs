@@ -2,11 +2,6 @@
 //! leadership over, and raising the version.
 
 use std::collections::BTreeMap;
-use std::sync::PoisonError;
-use std::time::Duration;
-
-use axum::http::header;
-use tokio::time::Instant;
 
 use super::call::{Call, node_name};
 use super::error::Problem;
@@ -21,8 +16,6 @@ use crate::base::limits::HEALTH_AGE_MAX;
 use crate::decision::waiting::{self, REPLACING_CA};
 use crate::machine::commands::{ChangeSettings, RaiseVersion};
 use crate::machine::refusal::Refusal;
-
-const SHOWN_FOR: Duration = Duration::from_secs(1);
 
 routes! {
     GET "/summary" Viewer "The cluster at one look: a verdict, each node, what is waited for" summary;
@@ -57,27 +50,7 @@ async fn replacing_ca(call: &Call) -> Option<String> {
     Some(wait.detail)
 }
 
-/// With a thousand nodes it takes its time, and a hundred pages may be open: who allows for a second gets what another got.
 async fn summary(call: Call) -> Result<Summary, Problem> {
-    let asked = call.headers.get(header::CACHE_CONTROL);
-    if asked.is_none_or(|asked| asked != "max-age=1") {
-        return look(&call).await;
-    }
-    let shown = || {
-        call.api
-            .shown
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-    };
-    if let Some((_, summary)) = shown().as_ref().filter(|(at, _)| at.elapsed() < SHOWN_FOR) {
-        return Ok(summary.clone());
-    }
-    let summary = look(&call).await?;
-    *shown() = Some((Instant::now(), summary.clone()));
-    Ok(summary)
-}
-
-async fn look(call: &Call) -> Result<Summary, Problem> {
     let reading = call.read().await?;
     let core = &call.api.core;
     let consensus = core.consensus();

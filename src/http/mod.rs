@@ -35,6 +35,7 @@ mod records;
 mod scopes;
 mod seed;
 mod session;
+mod shared;
 mod snapshots;
 pub mod steering;
 mod strategy;

@@ -20,7 +20,8 @@ use super::kind::Kind;
 use super::route::Route;
 use super::{
     artifacts, cache, cluster, epochs, events, holds, journal, members, nodes, openapi, plans,
-    quarantine, random, records, releases, scopes, seed, session, snapshots, steering, tokens,
+    quarantine, random, records, releases, scopes, seed, session, shared, snapshots, steering,
+    tokens,
 };
 use crate::access::principal::{Principal, Role};
 use crate::control::service::Consistency;
@@ -131,7 +132,7 @@ async fn answer(api: Arc<Api>, route: &Route, request: Request) -> Answer {
         reason,
         request: None,
     };
-    (route.handle)(call, body).await
+    shared::answer(route, call, body).await
 }
 
 fn authorize(principal: &Principal, needed: Role) -> Result<(), Problem> {

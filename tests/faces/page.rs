@@ -1,5 +1,7 @@
 //! The web page's files and its sign-in: what a browser may do with the cookie that it holds.
 
+use std::time::Duration;
+
 use aegis_updates::access::principal::Role;
 use aegis_updates::http::api::Api;
 use aegis_updates::http::names::Names;
@@ -8,6 +10,7 @@ use axum::body::Body;
 use axum::http::{Request, Response, StatusCode, header};
 use http_body_util::BodyExt as _;
 use serde_json::json;
+use tokio::time::{Instant, sleep_until};
 use tower::ServiceExt as _;
 
 use crate::core::secret_of;
@@ -154,4 +157,24 @@ async fn a_browser_is_served_under_this_daemon_s_names_and_a_program_under_any()
         face.status("GET", "/", &[("host", "any.example")]).await,
         200
     );
+}
+
+#[tokio::test]
+async fn pages_share_an_answer_for_a_second_and_nobody_else_gets_it() {
+    let face = Face::new();
+    let plans = async |role, header| {
+        let told = face.with(role, "GET", "/plans", "", header).await;
+        told.body["plans"].as_array().map(Vec::len)
+    };
+    let (viewer, page) = (Some(Role::Viewer), Some(("cache-control", "max-age=1")));
+    let (second, began) = (Duration::from_secs(1), Instant::now());
+    assert_eq!(plans(viewer, page).await, Some(0));
+    let made = Instant::now();
+    face.admin("POST", "/plan", &plan_body()).await;
+    let shared = plans(Some(Role::Operator), page).await;
+    assert!(shared == Some(0) || began.elapsed() >= second, "{shared:?}");
+    assert_eq!(plans(None, page).await, None);
+    assert_eq!(plans(viewer, None).await, Some(1));
+    sleep_until(made + second).await;
+    assert_eq!(plans(viewer, page).await, Some(1));
 }
