@@ -25,7 +25,6 @@ use tokio::time::{Instant, sleep};
 use super::http::Ask;
 use super::rig::{ME, Rig};
 use super::scene::{healthy, old, secret_of, spec, submission};
-use crate::support::browser::Browser;
 
 const STEPS: [Step; 7] = [
     Step::BackingUp,
@@ -39,12 +38,12 @@ const STEPS: [Step; 7] = [
 const NODES: u64 = 1_000;
 const SECOND: Duration = Duration::from_secs(1);
 
-struct Roll {
-    rig: Rig,
+pub struct Roll {
+    pub rig: Rig,
     log_bytes: usize,
     heard: Instant,
     /// Of each step.
-    pace: Duration,
+    pub pace: Duration,
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -79,38 +78,6 @@ async fn an_hour_with_a_thousand_nodes() {
     );
     roll.play().await;
     roll.rig.end().await;
-}
-
-/// Screenshots in the middle of the roll.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "for people: `cargo xtask measure page`"]
-async fn page() {
-    let browser = Browser::start().await.expect("chromedriver is installed");
-    let mut roll = Roll::of(1_000, Duration::ZERO).await;
-    roll.stage().await;
-    for _ in 0..140 {
-        roll.next().await;
-    }
-    roll.pace = SECOND / 2;
-    // The page draws the last few, and they should have taken their time.
-    for _ in 0..4 {
-        roll.next().await;
-    }
-    let (address, token) = (roll.rig.api.clone(), secret_of(Role::Operator));
-    let goes_on = async {
-        loop {
-            roll.next().await;
-        }
-    };
-    let looks = async {
-        browser.sign_in(&address, &token).await;
-        browser.reads("restarts").await;
-        browser.photograph("thousand-nodes").await;
-    };
-    tokio::select! {
-        () = goes_on => {}
-        () = looks => {}
-    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -153,7 +120,7 @@ async fn history() {
 }
 
 impl Roll {
-    async fn of(nodes: u64, pace: Duration) -> Self {
+    pub async fn of(nodes: u64, pace: Duration) -> Self {
         let rig = Rig::of(nodes).await;
         // Nobody approves one here.
         let no_snapshots = ChangeSettings {
@@ -179,7 +146,7 @@ impl Roll {
     }
 
     /// A plan begins, and every node gets its release.
-    async fn stage(&mut self) -> PlanId {
+    pub async fn stage(&mut self) -> PlanId {
         let names: Vec<NodeName> = self.rig.state().nodes.keys().cloned().collect();
         self.rig.create(spec(None, Strategy::default())).await;
         let plan = PlanId(self.rig.state().head.next_plan);
@@ -213,7 +180,7 @@ impl Roll {
     }
 
     /// Updates the node whose turn it is.
-    async fn next(&mut self) {
+    pub async fn next(&mut self) {
         let (replica, state) = (self.rig.member_service.replica(), self.rig.state());
         let decided = decide(
             &state,

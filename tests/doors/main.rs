@@ -12,6 +12,7 @@ mod internal;
 mod kinds;
 mod late;
 mod member;
+mod page;
 mod peers;
 mod records;
 mod rig;

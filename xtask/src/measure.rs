@@ -18,10 +18,7 @@ pub fn verb(arguments: &[String]) -> Result<(), Failure> {
         "idle" => &[("daemons", "measure::idle::idle")],
         "sharing" => &[("daemons", "measure::sharing::sharing")],
         "watchers" => &[("doors", "watchers::watchers")],
-        "page" => &[
-            ("daemons", "measure::page::page"),
-            ("doors", "growth::page"),
-        ],
+        "page" => &[("daemons", "measure::page::page"), ("doors", "page::page")],
         "crowd" => &[("doors", "growth::an_hour_with_a_thousand_nodes")],
         _ => return Err(usage()),
     };

@@ -1,5 +1,5 @@
 //! Screenshots of the web page in each state of three real daemons, for people to look at. Those of a thousand nodes are
-//! made in `tests/doors/growth.rs`.
+//! made in `tests/doors/page.rs`.
 
 use aegis_updates_testbed::releases::Recipe;
 
