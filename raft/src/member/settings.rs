@@ -56,6 +56,11 @@ impl Timing {
         election_max_ms: 2_000,
     };
 
+    /// A follower that takes longer to store an entry is as good as silent.
+    pub(super) fn append_within(&self) -> Duration {
+        Duration::from_millis(self.election_min_ms)
+    }
+
     /// The longest a leaderless gap lasts when nothing else fails: a follower's lease of
     /// `election_max`, a random timeout of up to as much again, and one round of votes.
     pub fn election_worst(&self) -> Duration {

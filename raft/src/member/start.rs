@@ -53,10 +53,7 @@ impl Member {
             &credentials,
             anonymous_join,
             (advertised, addresses),
-            (
-                faults,
-                Duration::from_millis(settings.timing.election_min_ms),
-            ),
+            (faults, settings.timing.append_within()),
             &store.disk,
         )
         .map_err(|error| StartError::Credentials(error.to_string()))?;

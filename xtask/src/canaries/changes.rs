@@ -256,8 +256,8 @@ pub const CHANGES: &[Change] = &[
     change(
         "revert-past-boundary",
         "src/decision/housekeeping.rs",
-        "!wanted && node.answered.is_none() && !node.past_boundary()",
-        "!wanted && node.answered.is_none() && (!node.past_boundary() || PLANTED)",
+        "!wanted && !node.past_boundary()",
+        "!wanted && (!node.past_boundary() || PLANTED)",
     ),
     change(
         "revert-past-boundary",
