@@ -13,8 +13,8 @@ use crate::machine::held;
 use crate::machine::preconditions::snapshot_gate;
 use crate::machine::state::State;
 use crate::plans::gates::{BlockedGate, Gate};
-use crate::plans::plan::Plan;
-use crate::plans::progress::Status;
+use crate::plans::plan::{Canary, Plan};
+use crate::plans::progress::{Progress, Status};
 use crate::plans::spec::Kind;
 use crate::plans::strategy::Order;
 
@@ -50,7 +50,7 @@ impl<'a> Seen<'a> {
 /// Every gate that is shut for updating this node.
 pub fn for_update(state: &State, seen: &Seen<'_>, plan: &Plan, node: &Node) -> Vec<BlockedGate> {
     let gates = [
-        slot(state, plan, node),
+        slot(state, plan, node).and_then(|()| canaries(plan, node)),
         databases(state, seen, plan, node),
         outsiders(state, seen, plan, node),
         previous_wave(state, seen, plan, node),
@@ -98,6 +98,28 @@ fn slot(state: &State, plan: &Plan, candidate: &Node) -> Result<(), BlockedGate>
         return Ok(());
     }
     let detail = format!("not back in service yet: {}", few(&holders));
+    Err(BlockedGate::new(Gate::Slot, detail))
+}
+
+/// Until a person has seen the canaries there are slots for them alone. A plan pauses only when no node is in hand, and
+/// with two at a time one always would be.
+fn canaries(plan: &Plan, candidate: &Node) -> Result<(), BlockedGate> {
+    let wanted = plan.strategy.canary as usize;
+    if wanted == 0 || plan.canary == Canary::Passed {
+        return Ok(());
+    }
+    let went = |(name, node): &(&NodeName, &Progress)| match node.status {
+        _ if **name == candidate.name => false,
+        Status::Updating { .. } => true,
+        Status::Updated => node.permitted,
+        _ => false,
+    };
+    let first = plan.nodes.iter().filter(went);
+    let first: Vec<&str> = first.map(|(name, _)| name.as_str()).collect();
+    if first.len() < wanted {
+        return Ok(());
+    }
+    let detail = format!("you look at {} first", few(&first));
     Err(BlockedGate::new(Gate::Slot, detail))
 }
 

@@ -268,12 +268,14 @@ fn waves(
         artifact_bytes: None,
         artifact_error: None,
     };
-    let waves: Vec<&[&Node]> = match strategy.order {
-        Order::Name => nodes.chunks(at_once.max(1)).collect(),
+    let (canaries, others) = nodes.split_at(nodes.len().min(strategy.canary as usize));
+    let waves = [canaries, others].map(|nodes| match strategy.order {
+        Order::Name => nodes.chunks(at_once.max(1)).collect::<Vec<_>>(),
         Order::Zone => nodes.chunk_by(|a, b| a.zone == b.zone).collect(),
-    };
+    });
     waves
         .into_iter()
+        .flatten()
         .map(|wave| wave.iter().map(shown).collect())
         .collect()
 }

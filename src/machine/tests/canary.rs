@@ -3,6 +3,7 @@
 use super::rig::{Log, PLAN, healthy, new};
 use crate::base::failure::Class;
 use crate::machine::commands::{Command, FailNode, Purpose, ResumePlan};
+use crate::plans::gates::Gate;
 use crate::plans::plan::{Canary, Status};
 use crate::plans::strategy::Strategy;
 
@@ -47,4 +48,21 @@ fn one_that_falls_ill_while_it_is_looked_at_goes_back_by_itself() {
     };
     log.lead(Command::FailNode(failed));
     assert_eq!(log.status(), Status::RollingBack);
+}
+
+#[test]
+fn no_other_node_goes_beside_the_first_though_two_may_be_down() {
+    let mut log = Log::rolling(
+        5,
+        Strategy {
+            canary: 1,
+            max_unavailable: 2,
+            ..Strategy::default()
+        },
+    );
+    log.works(2);
+    let second = log.grant(3, Purpose::Update, &[]);
+    assert_eq!(log.shut(second.clone()), Some(Gate::Slot));
+    log.plan().canary = Canary::Passed;
+    log.lead(second);
 }
