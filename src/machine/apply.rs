@@ -76,6 +76,7 @@ pub fn apply(state: &mut State, position: Position, submission: &Submission) -> 
         false => Ok(()),
     };
     let result = silence
+        .and_then(|()| check_token(state, actor))
         .and_then(|()| admit(state, reason.as_deref(), command))
         .and_then(|()| command.apply(state, &mut context));
     match &result {
@@ -145,6 +146,17 @@ fn enter_term(state: &mut State, position: Position) {
             leader: Some(position.leader),
             ..Term::default()
         };
+    }
+}
+
+/// The member that let it in may not have applied the revocation yet. An administrator who is replaced would make herself
+/// a new token in that moment.
+fn check_token(state: &State, actor: &Principal) -> Result<(), Refusal> {
+    match actor {
+        Principal::Token { id, .. } if state.tokens.get(id).is_some_and(|token| token.revoked) => {
+            Err(Refusal::TokenRevoked { id: id.clone() })
+        }
+        _ => Ok(()),
     }
 }
 

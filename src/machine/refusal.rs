@@ -340,6 +340,9 @@ refusals! {
     #[error("only the term's leader proposes this")]
     NotTheLeader = "not_the_leader", Unavailable, Leader,
         "try again in a second; a leader is taking over";
+    #[error("the token {id} was revoked while this request was on its way")]
+    TokenRevoked { id: String } = "token_revoked", Forbidden, Leader,
+        "use another token";
     #[error("decided on older state: {detail}")]
     StaleDecision { detail: String } = "stale_decision", Conflict, Leader,
         "the leader decides anew by itself";

@@ -1,9 +1,14 @@
 //! The refusals of the leader's own proposals, overtaken by what was committed before them. Each entry is
 //! applied by a real member.
 
+use aegis_updates::access::principal::{Principal, Role};
+use aegis_updates::access::token::Permission;
+use aegis_updates::base::digest::Digest;
 use aegis_updates::base::ids::MemberId;
 use aegis_updates::control::machine::encode_submission;
-use aegis_updates::machine::commands::{CloseMembership, Command, Grant, OpenTerm, Tick};
+use aegis_updates::machine::commands::{
+    CloseMembership, Command, CreateToken, Grant, OpenTerm, RevokeToken, Tick,
+};
 
 use super::rig::{ME, Rig};
 use super::scene::submission;
@@ -27,6 +32,26 @@ pub async fn term_already_open() -> Case {
 pub async fn not_the_leader() -> Case {
     let tick = entry(MemberId(2), Command::Tick(Tick { previous_ms: 1 }));
     (Rig::of(3).await, tick)
+}
+
+/// It was let in before its token was revoked, and is appended after.
+pub async fn token_revoked() -> Case {
+    let (rig, id, role) = (Rig::of(1).await, "olga".to_owned(), Role::Admin);
+    let token = |id: &str| {
+        Command::CreateToken(CreateToken {
+            id: id.to_owned(),
+            hash: Digest::of(id.as_bytes()),
+            grants: Permission::Role(role),
+            ttl_ms: 60_000,
+            key: None,
+        })
+    };
+    for command in [token(&id), RevokeToken { id: id.clone() }.into()] {
+        rig.append(&submission(ME, command)).await.unwrap();
+    }
+    let mut late = submission(ME, token("another"));
+    late.actor = Principal::Token { id, role };
+    (rig, encode_submission(&late).unwrap())
 }
 
 pub async fn stale_decision() -> Case {

@@ -165,6 +165,7 @@ refusals! {
         TermNotOpen term_not_open,
         TermAlreadyOpen term_already_open,
         NotTheLeader not_the_leader,
+        TokenRevoked token_revoked,
         StaleDecision stale_decision,
         GateShut gate_shut,
         MembershipNotOpen membership_not_open,
