@@ -27,6 +27,7 @@ fn architecture_shows_the_machines_as_they_are() {
         ("plan", plan::EDGES),
         ("node", progress::EDGES),
         ("scope", standing::EDGES),
+        ("standing", standing::PRODUCT),
     ] {
         let drawn = diagram(edges);
         assert!(

@@ -28,8 +28,7 @@ pub enum Transition {
     RollingBack,
 }
 
-/// Every edge of the transition: from, event, to. The diagram and the coverage come from here. What runs on a host may
-/// change at any time, by anybody's hand.
+/// Every edge of the transition: from, event, to. The diagram and the coverage come from here.
 #[cfg(any(test, feature = "testing"))]
 pub const EDGES: &[(&str, &str, &str)] = &[
     ("Idle", "create", "AwaitingCutover"),
@@ -44,6 +43,55 @@ pub const EDGES: &[(&str, &str, &str)] = &[
     ("RollingBack", "end", "Idle"),
     ("RollingBack", "end", "AwaitingCutover"),
     ("RollingBack", "end", "CuttingOver"),
+];
+
+/// Every edge of residency × transition while it is about one update. What runs on a host may change at any time, by
+/// anybody's hand. With another update the scope is judged by another release, and begins anew.
+#[cfg(any(test, feature = "testing"))]
+#[rustfmt::skip]
+pub const PRODUCT: &[(&str, &str, &str)] = &[
+    ("LegacyOnly_AwaitingCutover", "execute", "LegacyOnly_CuttingOver"),
+    ("Coexisting_AwaitingCutover", "execute", "Coexisting_CuttingOver"),
+    ("TargetOnly_AwaitingCutover", "execute", "TargetOnly_CuttingOver"),
+    ("LegacyOnly_AwaitingCutover", "cancelled", "LegacyOnly_Idle"),
+    ("Coexisting_AwaitingCutover", "cancelled", "Coexisting_Idle"),
+    ("TargetOnly_AwaitingCutover", "cancelled", "TargetOnly_Idle"),
+    ("LegacyOnly_CuttingOver", "turn", "LegacyOnly_RollingBack"),
+    ("Coexisting_CuttingOver", "turn", "Coexisting_RollingBack"),
+    ("TargetOnly_CuttingOver", "turn", "TargetOnly_RollingBack"),
+    ("LegacyOnly_CuttingOver", "end", "LegacyOnly_Idle"),
+    ("Coexisting_CuttingOver", "end", "Coexisting_Idle"),
+    ("TargetOnly_CuttingOver", "end", "TargetOnly_Idle"),
+    ("LegacyOnly_RollingBack", "end", "LegacyOnly_Idle"),
+    ("Coexisting_RollingBack", "end", "Coexisting_Idle"),
+    ("TargetOnly_RollingBack", "end", "TargetOnly_Idle"),
+    ("LegacyOnly_Idle", "roll_back", "LegacyOnly_RollingBack"),
+    ("Coexisting_Idle", "roll_back", "Coexisting_RollingBack"),
+    ("TargetOnly_Idle", "roll_back", "TargetOnly_RollingBack"),
+    ("LegacyOnly_Idle", "report", "Coexisting_Idle"),
+    ("LegacyOnly_Idle", "report", "TargetOnly_Idle"),
+    ("Coexisting_Idle", "report", "LegacyOnly_Idle"),
+    ("Coexisting_Idle", "report", "TargetOnly_Idle"),
+    ("TargetOnly_Idle", "report", "LegacyOnly_Idle"),
+    ("TargetOnly_Idle", "report", "Coexisting_Idle"),
+    ("LegacyOnly_AwaitingCutover", "report", "Coexisting_AwaitingCutover"),
+    ("LegacyOnly_AwaitingCutover", "report", "TargetOnly_AwaitingCutover"),
+    ("Coexisting_AwaitingCutover", "report", "LegacyOnly_AwaitingCutover"),
+    ("Coexisting_AwaitingCutover", "report", "TargetOnly_AwaitingCutover"),
+    ("TargetOnly_AwaitingCutover", "report", "LegacyOnly_AwaitingCutover"),
+    ("TargetOnly_AwaitingCutover", "report", "Coexisting_AwaitingCutover"),
+    ("LegacyOnly_CuttingOver", "report", "Coexisting_CuttingOver"),
+    ("LegacyOnly_CuttingOver", "report", "TargetOnly_CuttingOver"),
+    ("Coexisting_CuttingOver", "report", "LegacyOnly_CuttingOver"),
+    ("Coexisting_CuttingOver", "report", "TargetOnly_CuttingOver"),
+    ("TargetOnly_CuttingOver", "report", "LegacyOnly_CuttingOver"),
+    ("TargetOnly_CuttingOver", "report", "Coexisting_CuttingOver"),
+    ("LegacyOnly_RollingBack", "report", "Coexisting_RollingBack"),
+    ("LegacyOnly_RollingBack", "report", "TargetOnly_RollingBack"),
+    ("Coexisting_RollingBack", "report", "LegacyOnly_RollingBack"),
+    ("Coexisting_RollingBack", "report", "TargetOnly_RollingBack"),
+    ("TargetOnly_RollingBack", "report", "LegacyOnly_RollingBack"),
+    ("TargetOnly_RollingBack", "report", "Coexisting_RollingBack"),
 ];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -79,6 +127,12 @@ pub fn decisive<'a>(
 }
 
 impl Standing {
+    /// As in [`PRODUCT`].
+    #[cfg(any(test, feature = "testing"))]
+    pub fn name(self) -> String {
+        format!("{:?}_{:?}", self.residency, self.transition)
+    }
+
     pub fn of(state: &State, nodes: &BTreeSet<NodeName>) -> Self {
         let (decides, update) = decisive(state, nodes);
         let there = nodes.iter().filter_map(|name| state.nodes.get(name));
