@@ -59,7 +59,13 @@ pub enum Goal {
     },
     /// Back to the rollback target. `marked`: taken because it was unhealthy, so the host looks again
     /// before it drains and before it stops.
-    Rollback { target: Binary, marked: bool },
+    Rollback {
+        target: Binary,
+        marked: bool,
+        /// The data go back too, and no person asked for it: the host refuses where clients wrote since.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        keeps_writes: bool,
+    },
     /// Out of the balancer, and back when the plan's time is over.
     Drain,
     /// Install path equal to the running file, undrained; nothing else.

@@ -153,7 +153,7 @@ pub fn turn_by_hand(
     let why = failure.or_else(|| context.reason.map(str::to_owned));
     move_plan(state, context, id, |plan| {
         plan.turn(turn)?;
-        plan.detail = why;
+        (plan.detail, plan.back_by_hand) = (why, true);
         Ok(())
     })
 }

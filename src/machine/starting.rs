@@ -49,6 +49,7 @@ pub fn add(
         status: Status::Pending,
         cancelling: false,
         turn: None,
+        back_by_hand: false,
         notice_until_run_ms: None,
         progressed_run_ms: state.run_ms(),
         nodes: Default::default(),

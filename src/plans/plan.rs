@@ -65,6 +65,9 @@ pub struct Plan {
     pub cancelling: bool,
     /// Set when it turned; kept when it ended.
     pub turn: Option<Turn>,
+    /// A person had it turn.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub back_by_hand: bool,
     /// Set when quorum was lost: when `run` reaches it, everything is rolled back.
     pub notice_until_run_ms: Option<u64>,
     pub progressed_run_ms: u64,
@@ -389,6 +392,7 @@ mod tests {
             status,
             cancelling: false,
             turn: None,
+            back_by_hand: false,
             notice_until_run_ms: None,
             progressed_run_ms: 0,
             nodes: shared::Map::default(),

@@ -239,7 +239,7 @@ impl Turn<'_> {
     /// `None`: there is none, or only a person may go back to it.
     fn rollback_target(&self) -> Option<Binary> {
         match self.work().map(|work| &work.intent.goal) {
-            _ if self.work().is_some_and(Work::costs_writes) => None,
+            _ if self.costs_writes() => None,
             // It would change the restored data again.
             _ if self
                 .work()
@@ -267,26 +267,6 @@ impl Turn<'_> {
 }
 
 impl Work {
-    /// Clients wrote through a binary that changed the form of the data, which go back with it.
-    fn costs_writes(&self) -> bool {
-        let changed = matches!(
-            self.intent.goal,
-            Goal::Update {
-                back_up_data: true,
-                ..
-            }
-        );
-        let has_served = match &self.phase {
-            Phase::Answered {
-                answer: Answer::Failed { step, .. },
-                ..
-            }
-            | Phase::At(step) => *step >= Step::Rejoining,
-            _ => true,
-        };
-        changed && self.acted && has_served
-    }
-
     /// Somebody works on this host.
     pub fn is_drained(&self) -> bool {
         self.phase == Phase::At(Step::Drained)

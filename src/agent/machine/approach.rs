@@ -22,6 +22,8 @@ impl Turn<'_> {
             _ => Step::Flushing,
         };
         if probe.is_down() {
+            // Whatever is started next gets no clients before its turn.
+            self.set_ready(false);
             return self.enter(next);
         }
         if let Some(failure) = &work.failure {

@@ -241,7 +241,7 @@ impl Work {
         self.intent.hard_fork || self.copies().is_some() || self.intent.restore.is_some()
     }
 
-    fn copies(&self) -> Option<DataCopy> {
+    pub fn copies(&self) -> Option<DataCopy> {
         let Goal::Update {
             rollback_target,
             back_up_data: true,

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::action::Effect;
 use super::input::{Failure, Process};
+use super::written::Changed;
 use crate::base::digest::Digest;
 use crate::base::ids::{Generation, NodeName};
 use crate::fleet::intent::{Goal, Intent, PermitKind};
@@ -45,6 +46,8 @@ pub struct Ledger {
     /// Installed for data that are still to be restored from a backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unrestored: Option<Digest>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub changed: Option<Changed>,
     /// The last binary that was seen healthy.
     pub good: Option<Binary>,
     /// It lies among the backups, whatever becomes of the installed file.
@@ -167,6 +170,7 @@ impl Ledger {
             prepared: None,
             swapped: false,
             unrestored: None,
+            changed: None,
             good: None,
             kept: None,
             foreign: None,
@@ -186,6 +190,7 @@ impl Ledger {
             drained: self.drained,
             prepared: self.prepared,
             unrestored: self.unrestored,
+            changed: self.changed,
             good: self.good,
             kept: self.kept,
             foreign: self.foreign,

@@ -19,6 +19,7 @@ mod probes;
 mod reports;
 
 mod work;
+mod written;
 
 mod staging;
 
@@ -37,6 +38,8 @@ pub use input::{
     Applied, Done, Failure, FailureKind, Gave, HealthProbe, Input, Managed, Now, Process,
 };
 pub use ledger::Ledger;
+#[cfg(feature = "testing")]
+pub use ledger::{Phase, Work};
 pub use memory::Host;
 
 /// One step of a host's machine: takes an input in and says what to do, in this order.

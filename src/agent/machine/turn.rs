@@ -43,6 +43,7 @@ pub(super) fn run(host: &mut Host, input: Input, now: Now) -> Vec<Action> {
                 break;
             }
         }
+        turn.note_clients();
         turn.report_changes();
         turn.send_reports();
     }
@@ -117,6 +118,10 @@ impl Turn<'_> {
             if work.phase == Phase::At(Step::Swapping) {
                 work.part = 0;
             }
+        }
+        // The daemon before may have written that down, and died before any balancer heard it.
+        if !self.ledger.ready {
+            self.ledger.unready_ms = self.now.ms;
         }
         self.out.push(Action::SetReady(self.ledger.ready));
         self.ask_probe();

@@ -64,6 +64,13 @@ impl Turn<'_> {
         if let Some(answer) = already(&work.intent, &probe) {
             return self.put_back_for(answer);
         }
+        if let Goal::Rollback { target, .. } = &work.intent.goal
+            && probe.database.installed != Some(target.digest)
+            && self.costs_writes()
+        {
+            let detail = "going back would give up what clients wrote here since the update";
+            return self.fail(Step::Draining, Class::ApplyFailed, detail);
+        }
         if !work.goes_back()
             && let Some(flow) = self.lay_out(work, &probe)
         {
@@ -81,7 +88,9 @@ impl Turn<'_> {
         if step == Step::Restarting
             && let Some(wanted) = self.work().and_then(|work| work.intent.goal.wants())
         {
-            self.remember_irreversible(wanted.digest);
+            let (wanted, copies) = (wanted.digest, self.work().and_then(Work::copies));
+            self.remember_irreversible(wanted);
+            self.note_restart(wanted, copies.is_some());
         }
         let now_ms = self.now.ms;
         self.change(|work| {

@@ -51,6 +51,7 @@ fn told(status: Status) -> Table {
             intent.goal = Goal::Rollback {
                 target,
                 marked: false,
+                keeps_writes: false,
             }
         }
         _ => {}

@@ -280,6 +280,7 @@ fn plan() -> Plan {
         approvals: Vec::new(),
         epoch_fence: None,
         past_no_return: false,
+        back_by_hand: false,
         snapshot: None,
     }
 }

@@ -210,10 +210,12 @@ impl Grant {
             Purpose::Rollback { marked } if plan.is_rollback() => Goal::Rollback {
                 target: target()?,
                 marked,
+                keeps_writes: false,
             },
             Purpose::Rollback { marked } => Goal::Rollback {
                 target: back,
                 marked,
+                keeps_writes: plan.backs_up_data() && !plan.back_by_hand,
             },
         })
     }

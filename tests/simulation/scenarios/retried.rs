@@ -162,6 +162,7 @@ fn a_node_tried_again_goes_back_to_what_it_ran_before_the_plan() {
     let wanted = Goal::Rollback {
         target: old,
         marked: true,
+        keeps_writes: false,
     };
     assert_eq!(goal, Some(wanted));
 }

@@ -71,6 +71,26 @@ fn alone_a_host_goes_back_only_where_no_client_wrote() {
     }
 }
 
+/// The log had not heard that the node served, and turned by itself.
+#[test]
+fn only_a_person_has_a_host_give_up_what_clients_wrote() {
+    for (has_served, keeps_writes) in [(true, true), (true, false), (false, true)] {
+        let mut rig = Rig::new();
+        rig.sick.extend((!has_served).then(|| new().digest));
+        rig.intend(update());
+        rig.finish();
+        rig.intend(Goal::Rollback {
+            target: old(),
+            marked: false,
+            keeps_writes,
+        });
+        let stays = has_served && keeps_writes;
+        assert_eq!(matches!(rig.finish(), Answer::Failed { .. }), stays);
+        assert_eq!(rig.running == Some(new().digest), stays);
+        rig.assert_clean();
+    }
+}
+
 #[test]
 fn alone_a_host_never_goes_back_from_what_is_irreversible() {
     for (irreversible, installed) in [(false, old()), (true, old()), (true, new())] {

@@ -52,3 +52,14 @@ fn a_reboot_and_a_lost_quorum_change_nothing() {
     assert!(!rig.reports.iter().any(noticed), "{:?}", rig.reports);
     rig.assert_clean();
 }
+
+#[test]
+fn a_database_that_was_down_gets_no_clients_when_it_is_started() {
+    let mut rig = Rig::new();
+    rig.running = None;
+    rig.intend(Goal::Drain);
+    while !rig.entered().contains(&Step::Drained) {
+        rig.pass(250);
+    }
+    assert!(!rig.ready);
+}

@@ -56,6 +56,7 @@ pub fn rollback(marked: bool) -> Goal {
     Goal::Rollback {
         target: old(),
         marked,
+        keeps_writes: false,
     }
 }
 
