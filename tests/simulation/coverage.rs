@@ -7,10 +7,16 @@ use aegis_updates::machine::standing;
 use aegis_updates::plans::{plan, progress};
 
 use crate::faults::Fault;
+use crate::met::WANTED;
 
 /// How often a kind of fault must have come, of as many seeds, and how many plans must have ended how.
 const FAULTS_MIN: u64 = 200;
 const FAULTS_MIN_OF: u64 = 2_000;
+/// In how many seeds each situation must have come that a rule is about.
+const MET_MIN: u64 = 10;
+/// Of residency × transition. Some need a database that ends in the seconds for which a plan is pending; the machine's own
+/// tests take them all.
+const STANDINGS_MISSED_MAX: usize = 6;
 const COMPLETED_PERCENT_MIN: u64 = 40;
 const ROLLED_BACK_PERCENT_MIN: u64 = 20;
 
@@ -38,7 +44,7 @@ pub struct Coverage {
     /// Plan status edges as (from, to), and node status edges.
     pub plan_edges: BTreeMap<(String, String), u64>,
     pub node_edges: BTreeMap<(String, String), u64>,
-    /// Of the whole cluster as a scope.
+    /// Of what is under way in a scope, and of that together with what runs there.
     pub scope_edges: BTreeMap<(String, String), u64>,
     pub commands: BTreeMap<String, u64>,
     pub refusals: BTreeMap<String, u64>,
@@ -47,6 +53,8 @@ pub struct Coverage {
     /// How plans ended, or where they wait.
     pub ends: BTreeMap<String, u64>,
     pub releases: u64,
+    /// In how many seeds.
+    pub met: BTreeMap<&'static str, u64>,
 }
 
 impl Coverage {
@@ -77,6 +85,7 @@ impl Coverage {
         merge(&mut self.refusals, &other.refusals);
         merge(&mut self.answers, &other.answers);
         merge(&mut self.operator, &other.operator);
+        merge(&mut self.met, &other.met);
         merge(&mut self.ends, &other.ends);
     }
 
@@ -119,15 +128,24 @@ impl Coverage {
             )
         };
         format!(
-            "net simulation: runs={} violations={violations} seconds={seconds} faults: {} covered: plan-edges={} node-edges={} scope-edges={} entries={} {}",
+            "net simulation: runs={} violations={violations} seconds={seconds} faults: {} covered: plan-edges={} node-edges={} scope-edges={} standing-edges={} situations={}/{} entries={} {}",
             self.seeds,
             joined(faults.collect()),
             travelled(plan::EDGES, &self.plan_edges),
             travelled(progress::EDGES, &self.node_edges),
             travelled(standing::EDGES, &self.scope_edges),
+            travelled(standing::PRODUCT, &self.scope_edges),
+            self.situations().filter(|(_, seeds)| *seeds > 0).count(),
+            WANTED.len(),
             self.entries,
             joined(self.ends.clone().into_iter().collect()),
         )
+    }
+
+    fn situations(&self) -> impl Iterator<Item = (&'static str, u64)> {
+        WANTED
+            .iter()
+            .map(|what| (*what, self.met.get(what).copied().unwrap_or(0)))
     }
 
     fn faults_min(&self) -> u64 {
@@ -137,7 +155,7 @@ impl Coverage {
     /// What a full run must have met, for the table of long runs.
     pub fn least(&self) -> String {
         format!(
-            "at least: every kind of fault {} times, every edge once, {COMPLETED_PERCENT_MIN} % Completed, {ROLLED_BACK_PERCENT_MIN} % RolledBack",
+            "at least: every kind of fault {} times, every edge once, every situation in {MET_MIN} seeds, {COMPLETED_PERCENT_MIN} % Completed, {ROLLED_BACK_PERCENT_MIN} % RolledBack",
             self.faults_min()
         )
     }
@@ -158,6 +176,12 @@ impl Coverage {
         lacking.extend(untravelled("plan", plan::EDGES, &self.plan_edges));
         lacking.extend(untravelled("node", progress::EDGES, &self.node_edges));
         lacking.extend(untravelled("scope", standing::EDGES, &self.scope_edges));
+        let standings = untravelled("scope", standing::PRODUCT, &self.scope_edges);
+        if standings.len() > STANDINGS_MISSED_MAX {
+            lacking.extend(standings);
+        }
+        let seldom = self.situations().filter(|(_, seeds)| *seeds < MET_MIN);
+        lacking.extend(seldom.map(|(what, seeds)| format!("{what}: in {seeds} seeds")));
         for (names, wanted) in [
             (["Completed"], COMPLETED_PERCENT_MIN),
             (["RolledBack"], ROLLED_BACK_PERCENT_MIN),
@@ -232,6 +256,10 @@ impl fmt::Display for Coverage {
         writeln!(f, "scope edges")?;
         for ((from, to), count) in &self.scope_edges {
             writeln!(f, "  {count:>8}  {from} -> {to}")?;
+        }
+        writeln!(f, "seeds with")?;
+        for (what, seeds) in self.situations() {
+            writeln!(f, "  {seeds:>8}  {what}")?;
         }
         for (title, counts) in [
             ("commands", &self.commands),

@@ -7,6 +7,7 @@ mod explorer;
 mod fabricated;
 mod faults;
 mod invariants;
+mod met;
 mod oracle;
 mod random;
 mod scenarios;

@@ -11,19 +11,18 @@ use aegis_updates::journal::fact::Fact;
 use aegis_updates::journal::record::Record;
 use aegis_updates::machine::apply::{Outcome, apply, apply_first_of_term, apply_membership};
 use aegis_updates::machine::check::{Violation as Found, check};
-use aegis_updates::machine::commands::{AcceptPermit, Command};
+use aegis_updates::machine::commands::{AcceptPermit, Command, Grant, Purpose};
 use aegis_updates::machine::refusal::Refusal;
 use aegis_updates::machine::state::{Reply, State};
 use aegis_updates::machine::submission::Position;
 
-use aegis_updates::machine::standing::Residency::Coexisting;
-use aegis_updates::machine::standing::{self as scopes, Standing};
 use aegis_updates::plans::plan::Plan;
-use aegis_updates::plans::progress;
 use aegis_updates_testbed::rules::{i02, i08, i14};
 
 use crate::coverage::Coverage;
 use crate::invariants;
+use crate::invariants::orders::Orders;
+use crate::invariants::scopes::{self, Look};
 use crate::trace::Trace;
 use crate::world::log::{Entry, Payload};
 use crate::world::truth::Truth;
@@ -38,6 +37,7 @@ pub struct Violation {
 pub struct Step<'a> {
     pub now_ms: u64,
     pub appended_ms: u64,
+    pub actor: &'a Principal,
     pub command: &'a Command,
     /// The state before, for what is judged by it.
     pub before: Option<&'a State>,
@@ -45,6 +45,17 @@ pub struct Step<'a> {
     pub result: &'a Result<Reply, Refusal>,
     pub facts: &'a [Record],
     pub times: &'a Times,
+}
+
+impl Step<'_> {
+    /// An accepted grant that does not lead back, and its plan as it was before.
+    pub fn forward_grant(&self) -> Option<(&Grant, &Plan)> {
+        let (Command::Grant(grant), Ok(_)) = (self.command, self.result) else {
+            return None;
+        };
+        let plan = self.before?.plans.get(&grant.plan)?;
+        (grant.purpose == Purpose::Update && plan.takes_back.is_none()).then_some((grant, plan))
+    }
 }
 
 /// When, in real time, things of the log last moved.
@@ -107,7 +118,8 @@ pub struct Oracle {
     pub journal: Vec<Record>,
     /// Nodes that an earlier plan left out of service, when the newest began.
     pub left_out: BTreeSet<NodeName>,
-    standing: Standing,
+    pub orders: Orders,
+    looks: [Option<(BTreeSet<NodeName>, Look)>; 2],
 }
 
 impl Oracle {
@@ -123,7 +135,8 @@ impl Oracle {
             plan_ended: None,
             journal: Vec::new(),
             left_out: BTreeSet::new(),
-            standing: Standing::of(&State::default(), &BTreeSet::new()),
+            orders: Orders::default(),
+            looks: [None, None],
         }
     }
 
@@ -166,17 +179,18 @@ impl Oracle {
             Payload::Submission(submission) => submission,
         };
         let command = &submission.command;
-        let keeps = is_judged_by_before(command);
+        let keeps = is_judged_by_before(command) || submission_actor(&submission.actor).is_none();
         let before = keeps.then(|| self.state.clone());
         self.times.commits(now_ms, self.state.live_plan().is_some());
         let Outcome { result, facts } = apply(&mut self.state, position, submission);
         self.note_begin(&facts);
         note(&mut self.times, &self.state, now_ms);
-        count(coverage, command, &result, &facts);
+        coverage.count(command, &result, &facts);
         say(trace, now_ms, position, command, &result, &facts);
         let step = Step {
             now_ms,
             appended_ms: entry.appended_ms,
+            actor: &submission.actor,
             command,
             before: before.as_ref(),
             after: &self.state,
@@ -184,7 +198,7 @@ impl Oracle {
             facts: &facts,
             times: &self.times,
         };
-        let broken = invariants::judge(&step)
+        let broken = invariants::judge(&step, &mut self.orders)
             .or_else(|| of_the_machine(&self.state, &result, self.left_out.len()));
         self.times.appended_ms = entry.appended_ms;
         if matches!(command, Command::Tick(_)) {
@@ -199,34 +213,37 @@ impl Oracle {
         if let Err(detail) = i08::grow(&mut self.generations, nodes) {
             self.broken("I8", detail);
         }
-        self.note_standing(coverage);
+        if !(matches!(command, Command::Tick(_)) && facts.is_empty()) {
+            self.note_standings(coverage);
+        }
         self.note_ends(&facts, before.as_ref());
         self.journal.extend(facts);
         refused(submission_actor(&submission.actor), command, &result)
     }
 
-    /// Of the whole cluster as a scope.
-    fn note_standing(&mut self, coverage: &mut Coverage) {
-        let all = self.state.nodes.keys().cloned().collect();
-        let now = Standing::of(&self.state, &all);
-        let before = std::mem::replace(&mut self.standing, now);
-        let (plan, _) = scopes::decisive(&self.state, &all);
-        // On the way back nobody waits for long: clients have nobody else.
-        let brings = |plan: &Plan| plan.is_update() && plan.goes_forward();
-        let is_apart = plan.is_some_and(|plan| plan.strategy.hard_fork && brings(plan));
-        if is_apart && now.residency == Coexisting && before.residency != Coexisting {
-            self.broken("scope", "old and new run at once in a hard fork".to_owned());
-        }
-        if before.transition != now.transition {
-            let name = |transition| format!("{transition:?}");
-            let edge = (name(before.transition), name(now.transition));
-            if !scopes::EDGES
-                .iter()
-                .any(|(from, _, to)| (*from, *to) == (&edge.0, &edge.1))
-            {
-                self.broken("scope", format!("{} to {} is no edge", edge.0, edge.1));
+    /// Of the whole cluster as a scope, and of its first half.
+    fn note_standings(&mut self, coverage: &mut Coverage) {
+        let names = self.state.nodes.keys();
+        let (all, half) = (names.clone(), names.take(self.state.nodes.len() / 2));
+        let scopes: [BTreeSet<NodeName>; 2] = [all.cloned().collect(), half.cloned().collect()];
+        for (at, nodes) in scopes.into_iter().enumerate() {
+            let now = Look::at(&self.state, &nodes);
+            let before = self.looks[at].replace((nodes.clone(), now));
+            // With other nodes it is another scope.
+            let Some((_, before)) = before.filter(|(of, was)| *of == nodes && *was != now) else {
+                continue;
+            };
+            match (
+                scopes::transition(&before, &now),
+                scopes::product(&before, &now),
+            ) {
+                (Ok(edge), Ok(edges)) => {
+                    for edge in edge.into_iter().chain(edges) {
+                        *coverage.scope_edges.entry(edge).or_default() += 1;
+                    }
+                }
+                (Err(detail), _) | (_, Err(detail)) => self.broken("scope", detail),
             }
-            *coverage.scope_edges.entry(edge).or_default() += 1;
         }
     }
 
@@ -365,6 +382,8 @@ fn refused(
     let refusal = result.as_ref().err()?;
     let input = match command {
         // As the member's own link: a report before the term's first word is sent again.
+        // Somebody else's word, of which this member's host knows nothing.
+        _ if matches!(refusal, Refusal::ForeignReport { .. }) => return None,
         Command::Observe(_) if *refusal == Refusal::TermNotOpen => return None,
         Command::Observe(observation) => Input::ReportRefused {
             sequence: observation.sequence,
@@ -376,48 +395,6 @@ fn refused(
         _ => return None,
     };
     Some((actor?, input))
-}
-
-fn count(
-    coverage: &mut Coverage,
-    command: &Command,
-    result: &Result<Reply, Refusal>,
-    facts: &[Record],
-) {
-    *coverage
-        .commands
-        .entry(command.name().to_owned())
-        .or_default() += 1;
-    if let Err(refusal) = result {
-        *coverage
-            .refusals
-            .entry(refusal.code().to_owned())
-            .or_default() += 1;
-    }
-    for record in facts {
-        let edge = |from: &str, to: &str| (from.to_owned(), to.to_owned());
-        match &record.fact {
-            Fact::PlanStatus { from, to, .. } => {
-                *coverage.plan_edges.entry(edge(from, to)).or_default() += 1
-            }
-            Fact::NodeStatus { from, to, .. } => {
-                let (from, to) = (kind(from), kind(to));
-                if from != to {
-                    *coverage.node_edges.entry(edge(from, to)).or_default() += 1;
-                }
-            }
-            Fact::Answered { answer, .. } => {
-                *coverage.answers.entry(answer.clone()).or_default() += 1
-            }
-            _ => {}
-        }
-    }
-}
-
-/// A node between its grant and the end of its soak has one status in the machine's table.
-fn kind(name: &str) -> &str {
-    let in_hand = name == "Granted" || progress::Step::TAKEN.iter().any(|step| step.name() == name);
-    if in_hand { "Updating" } else { name }
 }
 
 fn say(
@@ -467,6 +444,7 @@ fn say(
     }
 }
 
+/// Of what members say. What people say always is.
 const fn is_judged_by_before(command: &Command) -> bool {
     matches!(
         command,
@@ -475,9 +453,5 @@ const fn is_judged_by_before(command: &Command) -> bool {
             | Command::RevertNode(_)
             | Command::FailNode(_)
             | Command::CloseMembership(_)
-            | Command::KeepMetadata(_)
-            | Command::InvalidateCache(_)
-            | Command::QuarantineRelease(_)
-            | Command::LiftQuarantine(_)
     )
 }

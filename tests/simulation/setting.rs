@@ -11,6 +11,7 @@ use aegis_updates::plans::strategy::{
     OnHandoffFailure, OnNodeFailure, OnQuorumLoss, OnUnreachable, Order, Strategy,
 };
 
+use crate::invariants::programs::Verdict;
 use crate::random::Random;
 use crate::world::host::{Behaviour, Release, Shelf};
 
@@ -32,6 +33,21 @@ pub struct Setting {
     pub operator_acts: bool,
     /// Databases serve their clients before the others see them again.
     pub serves_alone: bool,
+    pub colleagues: Vec<Colleague>,
+    /// On the host of this number the checks say so, until then.
+    pub objection: Option<(usize, Verdict, u64)>,
+}
+
+/// Who is at work beside the operator.
+#[derive(Debug, Clone, Copy)]
+pub enum Colleague {
+    Holds,
+    Overrides,
+    Previews,
+    Snapshots,
+    Approvers,
+    Caches,
+    Intruder,
 }
 
 impl Setting {
@@ -72,6 +88,8 @@ impl Setting {
             faults_end_ms: random.between(60, 150) * 1000,
             operator_acts: random.percent(50),
             serves_alone: random.percent(50),
+            colleagues: Vec::new(),
+            objection: None,
         };
         setting.strategy.snapshot = random.percent(8);
         if !hard_fork && random.percent(25) {
@@ -80,7 +98,41 @@ impl Setting {
             }
             setting.strategy.snapshot |= form > 0 && setting.operator_acts;
         }
+        setting.draw_the_rest(random);
         setting
+    }
+
+    /// Each in a few seeds only: most of these keep plans from going on.
+    fn draw_the_rest(&mut self, random: &mut Random) {
+        let colleagues = [
+            (Colleague::Holds, 10),
+            (Colleague::Overrides, 15),
+            (Colleague::Previews, 10),
+            (Colleague::Snapshots, 5),
+            (Colleague::Approvers, 8),
+            (Colleague::Caches, 10),
+            (Colleague::Intruder, 8),
+        ];
+        let there = colleagues
+            .into_iter()
+            .filter(|(_, share)| random.percent(*share));
+        self.colleagues = there.map(|(colleague, _)| colleague).collect();
+        let strategy = &mut self.strategy;
+        if random.percent(8) {
+            // A seed begins at 20:26:40.
+            let begins = random.between(26, 27);
+            let window = format!("daily 20:{begins}-20:{}", random.between(begins + 1, 28));
+            strategy.window = window.parse().ok();
+        }
+        if random.percent(25) {
+            strategy.hooks.extend("migrate".parse().ok());
+        }
+        strategy.canary *= random.between(1, 2) as u32;
+        if random.percent(8) {
+            let host = random.between(0, self.hosts as u64 - 1) as usize;
+            let verdict = [Verdict::No, Verdict::Silence][random.between(0, 1) as usize];
+            self.objection = Some((host, verdict, random.between(30, 60) * 1_000));
+        }
     }
 }
 
@@ -118,6 +170,8 @@ pub fn plain(hosts: usize) -> Setting {
         faults_end_ms: 30_000,
         operator_acts: false,
         serves_alone: false,
+        colleagues: Vec::new(),
+        objection: None,
     }
 }
 

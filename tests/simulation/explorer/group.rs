@@ -65,6 +65,7 @@ impl Small {
         let step = Step {
             now_ms: self.now_ms,
             appended_ms,
+            actor: &submission.actor,
             command: &submission.command,
             before: Some(&self.newest.state),
             after: &state,

@@ -4,9 +4,12 @@
 mod agreed;
 #[path = "fabricated/losses.rs"]
 mod losses;
+#[path = "fabricated/ordered.rs"]
+mod ordered;
 #[path = "fabricated/permits.rs"]
 mod permits;
 
+use aegis_updates::access::principal::Principal;
 use aegis_updates::base::digest::Digest;
 use aegis_updates::base::ids::{Generation, MemberId, NodeName, PlanId};
 use aegis_updates::decision::waiting::gates;
@@ -31,6 +34,10 @@ use crate::random::Random;
 use crate::setting::plain;
 use crate::world::World;
 use crate::world::truth::Truth;
+
+const FIRST: Principal = Principal::Member {
+    member: MemberId(1),
+};
 
 /// A formed cluster of three with a live plan, all nodes staged.
 fn world() -> World {
@@ -85,6 +92,7 @@ fn judged(
     judge(&Step {
         now_ms: 10_000_000,
         appended_ms: 10_000_000,
+        actor: &FIRST,
         command,
         before: Some(before),
         after,
@@ -272,6 +280,7 @@ fn i4_the_leaders_node_first_and_a_begin_of_another_term() {
             goal: Goal::Rollback {
                 target: binary,
                 marked: false,
+                keeps_writes: false,
             },
             deadlines: Default::default(),
             granted: Some(Granted {
@@ -384,6 +393,7 @@ fn i22_a_begin_without_quorum_and_a_loss_that_was_none() {
         i22::judge(&Step {
             now_ms: 100_000,
             appended_ms: 100_000,
+            actor: &FIRST,
             command: &command,
             before: None,
             after: state,

@@ -7,6 +7,8 @@ use aegis_updates::fleet::node::Node;
 use aegis_updates::journal::fact::Fact;
 use aegis_updates::machine::commands::{Command, Grant, Purpose};
 use aegis_updates::machine::state::State;
+use aegis_updates::plans::gates::Gate;
+use aegis_updates::plans::plan::Plan;
 use aegis_updates::plans::progress;
 use aegis_updates_testbed::rules::standing::{self, Standing};
 use aegis_updates_testbed::rules::{self, i01};
@@ -14,7 +16,7 @@ use aegis_updates_testbed::rules::{self, i01};
 use crate::oracle::Step;
 
 pub fn judge(step: &Step<'_>) -> Option<(&'static str, String)> {
-    let before = standing(step.before?);
+    let before = standing(step.before?, step.command);
     let mut facts = step.facts.iter();
     facts
         .find_map(|record| rules::broken(&before, record.term, &record.fact))
@@ -77,8 +79,20 @@ fn is_written(step: &Step<'_>) -> Result<(), String> {
     Ok(())
 }
 
-fn standing(state: &State) -> Standing {
-    let plan = state.live_plan();
+/// Live plans have one budget, the strictest one's. A node that holds a slot may have got it before that plan began.
+fn standing(state: &State, command: &Command) -> Standing {
+    let holds = |grant: &Grant| {
+        state
+            .nodes
+            .get(&grant.node)
+            .is_some_and(|node| node.slot.is_some())
+    };
+    let budget = |plan: &&Plan| plan.strategy.max_unavailable;
+    let plan = match command {
+        Command::Grant(grant) if holds(grant) => state.live_plans().max_by_key(budget),
+        _ => state.live_plans().min_by_key(budget),
+    };
+    let passes = |plan: &&Plan| plan.overridden.contains(&Gate::Outsiders);
     let term = &state.head.term;
     let part = |node: &Node| {
         let plan = state.live_plan_of(&node.name)?;
@@ -98,6 +112,11 @@ fn standing(state: &State) -> Standing {
         nodes: nodes.collect(),
         handoff_failed_in: term.handoff_failed.then_some(term.number),
         voters: Some(state.head.membership.voters.len()),
+        past_outsiders: state
+            .live_plans()
+            .filter(passes)
+            .map(|plan| plan.id)
+            .collect(),
         // By the digest, another rule judges that.
         ..Standing::default()
     }

@@ -22,6 +22,15 @@ pub fn still_sick(looked: Option<u64>) -> Result<(), String> {
     }
 }
 
+/// It keeps a node drained, and has been able to know for `overdue_ms` that the time for that is over.
+pub fn drain_ends(overdue_ms: u64) -> Result<(), String> {
+    // A few laps of its daemon.
+    if overdue_ms <= 2_000 {
+        return Ok(());
+    }
+    Err(format!("is drained {overdue_ms} ms after its time"))
+}
+
 /// I6: it goes on to nothing that did not arrive as what was asked for.
 pub fn verified(is_sound: bool, wanted: Digest) -> Result<(), String> {
     if is_sound {
@@ -79,6 +88,7 @@ fn what_a_host_does_too_late_too_soon_or_by_halves_is_caught() {
     assert_eq!(still_sick(Some(LOOK_AGE_MAX.0)), Ok(()));
     assert!(still_sick(Some(LOOK_AGE_MAX.0 + 1)).is_err());
     assert!(still_sick(None).is_err());
+    assert!(drain_ends(2_000).is_ok() && drain_ends(2_001).is_err());
     assert_eq!(lies_there(Some(new), new), Ok(()));
     assert!(lies_there(Some(old), new).is_err());
     assert_eq!(verified(true, new), Ok(()));

@@ -5,10 +5,23 @@ use aegis_updates::machine::commands::{Apply as _, Class};
 use aegis_updates::machine::snapshots::fence;
 use aegis_updates::snapshots::Status;
 
+use super::orders::Orders;
 use crate::oracle::Step;
 
 /// Entries that are refused move the clock, and nothing else.
 const LATE_MAX_MS: u64 = 3 * RUN_STEP_MAX.0;
+
+/// With the orders of this entry too: a snapshot that somebody gave up has no fence, and is never taken.
+pub fn stays_aborted(step: &Step<'_>, orders: &Orders) -> Result<(), String> {
+    let mut aborted = orders
+        .aborted
+        .iter()
+        .filter_map(|id| step.after.snapshots.get(id));
+    let goes_on = aborted.find(|known| !matches!(known.status, Status::Aborted { .. }));
+    goes_on.map_or(Ok(()), |known| {
+        Err(format!("{} was given up, and goes on", known.id))
+    })
+}
 
 pub fn judge(step: &Step<'_>) -> Result<(), String> {
     let Some(snapshot) = fence(step.after) else {

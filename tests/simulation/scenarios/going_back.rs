@@ -99,7 +99,7 @@ fn is_heard_well(world: &mut World, leader: MemberId, id: MemberId) {
     let heard = lead.known.get(&name).and_then(|known| known.newest.clone());
     let (_, sample) = heard.expect("it was heard");
     let healthy = true;
-    lead.hear(name, Sample { healthy, ..sample }, now);
+    lead.hear(name, Sample { healthy, ..sample }, 0, now);
 }
 
 fn in_status(world: &World, wanted: &progress::Status) -> usize {

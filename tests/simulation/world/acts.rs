@@ -153,11 +153,12 @@ impl World {
                 self.member(id).host.backups.contains(digest),
                 "no such backup",
             ),
-            Effect::Drain { .. } => {
+            Effect::Drain { hooks, .. } => {
+                self.takes_from_clients(id);
                 let away = self.member(id).host.ready && !self.member(id).host.drained;
                 self.member_mut(id).host.drained = true;
                 self.truth.traffic_by_act(id, &self.members, now, away);
-                Ok(Gave::Nothing)
+                self.hooks_before(id, hooks)
             }
             Effect::Undrain => {
                 self.member_mut(id).host.drained = false;
@@ -195,7 +196,7 @@ impl World {
             } => self.swap(id, *digest, *not_after_ms, *locked),
             Effect::Stop { timeout, .. } => self.stop(id, timeout.0, ends),
             Effect::Start { .. } => self.start(id, act),
-            Effect::Check { .. } => self.check(),
+            Effect::Check { hooks, .. } => self.check(id, hooks),
             Effect::AskPeers { .. } => Ok(Gave::Peers(self.peers_of(id))),
         }
     }
@@ -214,16 +215,6 @@ impl World {
         self.truth
             .judged("I6", id, hosts::verified(is_sound, digest));
         holds(there, "nothing to prepare from")
-    }
-
-    /// At times nobody can tell, or a number is too high: for a moment.
-    fn check(&mut self) -> Result<Gave, Failure> {
-        let objects = self.faulty() && self.random.percent(20);
-        let kind = match self.random.percent(50) {
-            true => FailureKind::Lasting,
-            false => FailureKind::Passing,
-        };
-        holds(!objects, "").map_err(|_| Failure::new(kind, "its check has an objection"))
     }
 
     fn stage(
@@ -281,7 +272,7 @@ impl World {
             ));
         }
         host.installed = Some(digest);
-        let awaits_data = host.copies.iter().any(|(_, of, _)| *of == digest);
+        let awaits_data = host.copies.iter().any(|copy| copy.of == digest);
         host.locked = locked || (awaits_data && not_after_ms.is_some());
         host.aside = None;
         self.swap_is_covered(id, digest);
@@ -363,6 +354,7 @@ impl World {
     fn stop(&mut self, id: MemberId, timeout_ms: u64, ends: &mut u64) -> Result<Gave, Failure> {
         let now = self.now;
         let generation = self.member(id).agent.disk.newest;
+        self.takes_from_clients(id);
         let stubborn = self.faulty() && self.random.percent(4);
         let lasts = self.random.between(100, 900);
         let disk = &self.member(id).agent.disk;
@@ -407,12 +399,16 @@ impl World {
         let digest = *digest;
         let fails = restore.is_some() && self.faulty() && self.random.percent(40);
         let host = &mut self.member_mut(id).host;
-        host.ready_data(digest, *with, copy.as_ref());
+        let lost = host.ready_data(digest, *with, copy.as_ref());
+        self.loses_writes(id, lost);
+        let host = &mut self.member_mut(id).host;
         if let Some(restore) = restore.as_ref().filter(|_| host.process.is_none()) {
             holds(!fails, "its backup was not restored")?;
             host.form = restore.backup.trim_start_matches("form-").parse().unwrap();
+            let lost = std::mem::take(&mut host.writes);
+            self.loses_writes(id, lost);
         }
-        host.locked = false;
+        self.member_mut(id).host.locked = false;
         if self.member(id).host.process.is_none() {
             if self.member(id).host.installed != Some(digest) {
                 return Err(Failure::new(

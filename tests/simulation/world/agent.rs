@@ -16,6 +16,7 @@ use aegis_updates::fleet::view::Sample;
 use aegis_updates::machine::commands::{AcceptPermit, Command};
 use aegis_updates::plans::spec::Until;
 
+use super::caches::{Arrival, Barrier};
 use super::member::Daemon;
 use super::{Event, World};
 
@@ -49,9 +50,10 @@ pub struct Running {
 #[derive(Debug, Clone)]
 pub enum Letter {
     Report(Observation),
-    Permit(NodeName, Permit),
-    /// And what its member's wall clock shows.
-    Sample(Sample, u64),
+    /// With its arrival, while it waits at the leader.
+    Permit(NodeName, Permit, Option<Arrival>),
+    /// And what its member's wall clock shows, and how far that has applied.
+    Sample(Sample, u64, u64),
 }
 
 impl Agent {
@@ -239,8 +241,8 @@ impl World {
                     agent.disk = machine.ledger.clone();
                 }
                 let work = agent.disk.work.as_ref().filter(|work| work.is_answered());
-                if let Some(intent) = work.map(|work| work.intent.clone()) {
-                    self.truth.decided(id, &intent);
+                if let Some(work) = work.cloned() {
+                    self.truth.decided(id, &work);
                 }
             }
             Action::SetReady(ready) => {
@@ -280,7 +282,7 @@ impl World {
                         permit.kind, permit.generation, permit.attempt
                     ),
                 );
-                self.send(id, Letter::Permit(name, permit));
+                self.send(id, Letter::Permit(name, permit, None));
             }
             Action::Run { id: act, act: what } => self.run_act(id, act, what),
             Action::Cancel { id: act } => {
@@ -357,30 +359,48 @@ impl World {
         };
         let actor = Principal::Member { member: from };
         match letter {
-            Letter::Sample(sample, wall_ms) => {
-                lead.hear(name, sample, now);
+            Letter::Sample(sample, wall_ms, applied) => {
+                lead.hear(name, sample, applied, now);
                 lead.clocks.insert(from, (now, wall_ms));
             }
             Letter::Report(observation) => {
                 self.append(to, actor, None, Command::Observe(observation));
             }
-            Letter::Permit(node, permit) => match self.judge_permit(to, &node, &permit) {
-                Ok(()) => {
-                    self.append(
-                        to,
-                        actor,
-                        None,
-                        Command::AcceptPermit(AcceptPermit { node, permit }),
-                    );
-                }
-                Err(reason) => {
-                    self.trace.say(
-                        now,
-                        format_args!("{node} {:?} refused by member {to}: {reason}", permit.kind),
-                    );
-                    self.answer(to, from, Input::PermitRefused { permit, reason });
-                }
-            },
+            Letter::Permit(node, permit, arrival) => {
+                let arrival = arrival.unwrap_or_else(|| self.arrival(to));
+                self.permit_arrives(from, to, (node, permit), arrival);
+            }
+        }
+    }
+
+    fn permit_arrives(
+        &mut self,
+        from: MemberId,
+        to: MemberId,
+        (node, permit): (NodeName, Permit),
+        arrival: Arrival,
+    ) {
+        let judged = match self.barrier(to, (&node, &permit), arrival) {
+            Barrier::Open => self.judge_permit(to, &node, &permit),
+            Barrier::Shut(reason) => Err(reason),
+            Barrier::Waits => {
+                let letter = Box::new(Letter::Permit(node, permit, Some(arrival)));
+                return self.at_time(self.now + 100, Event::Letter { from, to, letter });
+            }
+        };
+        match judged {
+            Ok(()) => {
+                self.passed_barrier(to, (&node, &permit), arrival);
+                let actor = Principal::Member { member: from };
+                self.append(to, actor, None, AcceptPermit { node, permit }.into());
+            }
+            Err(reason) => {
+                self.trace.say(
+                    self.now,
+                    format_args!("{node} {:?} refused by member {to}: {reason}", permit.kind),
+                );
+                self.answer(to, from, Input::PermitRefused { permit, reason });
+            }
         }
     }
 
@@ -416,7 +436,7 @@ impl World {
             step: machine.ledger.step(),
             remarks: Default::default(),
         };
-        let wall_ms = member.wall_ms(self.now);
-        self.send(id, Letter::Sample(sample, wall_ms));
+        let (wall_ms, applied) = (member.wall_ms(self.now), member.applied as u64);
+        self.send(id, Letter::Sample(sample, wall_ms, applied));
     }
 }

@@ -55,7 +55,7 @@ impl World {
                 && host
                     .copies
                     .iter()
-                    .all(|(_, of, _)| *of != rollback_target.digest) =>
+                    .all(|copy| copy.of != rollback_target.digest) =>
             {
                 Err("the release is started on data of which there is no copy".to_owned())
             }

@@ -82,6 +82,9 @@ impl World {
         let _ = first;
         self.at_time(self.now, Event::Raft);
         self.at_time(self.now + 3_000, Event::Operator);
+        if !self.setting.colleagues.is_empty() || self.setting.strategy.window.is_some() {
+            self.at_time(self.now + 2_000, Event::Colleagues);
+        }
         let end = self.setting.faults_end_ms;
         self.at_time(end, Event::FaultsEnd);
         let start = self.random.between(3_000, 15_000);
@@ -196,6 +199,7 @@ fn member(number: usize, first: Digest) -> Member {
         removed: false,
         host: Host::new(number, first),
         agent: Agent::new(name(number)),
+        cache: Default::default(),
         tickets: 0,
         crash_restarts: 0,
     }

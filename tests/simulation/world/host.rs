@@ -110,6 +110,15 @@ impl Process {
     }
 }
 
+/// The data as a program left them.
+#[derive(Debug, Clone)]
+pub struct Copied {
+    plan: PlanId,
+    pub of: Digest,
+    form: u8,
+    writes: u64,
+}
+
 #[derive(Debug, Clone)]
 pub struct Host {
     pub number: usize,
@@ -123,9 +132,10 @@ pub struct Host {
     /// What arrived as these was something else.
     pub broken: BTreeSet<Digest>,
     pub backups: BTreeSet<Digest>,
-    /// The form of the data, and of a copy that this program left.
+    /// The form of the data, and how many acknowledged writes they hold.
     pub form: u8,
-    pub copies: Vec<(PlanId, Digest, u8)>,
+    pub writes: u64,
+    pub copies: Vec<Copied>,
     pub process: Option<Process>,
     /// What `/ready` says to balancers.
     pub ready: bool,
@@ -149,6 +159,7 @@ impl Host {
             broken: BTreeSet::new(),
             backups: BTreeSet::new(),
             form: 0,
+            writes: 0,
             copies: Vec::new(),
             process: None,
             ready: true,
@@ -212,29 +223,38 @@ impl Host {
         Some(self.process.insert(process))
     }
 
-    /// What is done with the data before a planned start.
-    pub fn ready_data(&mut self, digest: Digest, with: With, copy: Option<&DataCopy>) {
+    /// What is done with the data before a planned start. Gives how many writes are lost by it.
+    pub fn ready_data(&mut self, digest: Digest, with: With, copy: Option<&DataCopy>) -> u64 {
         if self.process.is_some() {
-            return;
+            return 0;
         }
         match copy {
-            Some(DataCopy { of, plan, .. }) => {
-                let is_known = |(by, kept, _): &(PlanId, Digest, u8)| by == plan && kept == of;
+            Some(&DataCopy { of, plan, .. }) => {
+                let is_known = |kept: &Copied| kept.plan == plan && kept.of == of;
                 if !self.copies.iter().any(is_known) {
-                    self.copies.retain(|(_, kept, _)| kept != of);
+                    self.copies.retain(|kept| kept.of != of);
                     let surplus = self.copies.len().saturating_sub(1);
                     self.copies.drain(..surplus);
-                    self.copies.push((*plan, *of, self.form));
+                    let (form, writes) = (self.form, self.writes);
+                    self.copies.push(Copied {
+                        plan,
+                        of,
+                        form,
+                        writes,
+                    });
                 }
             }
             None if matches!(with, With::Before { .. }) => {
-                let mut copies = self.copies.iter();
-                if let Some(at) = copies.position(|(_, of, _)| *of == digest) {
-                    (_, _, self.form) = self.copies.remove(at);
+                if let Some(at) = self.copies.iter().position(|kept| kept.of == digest) {
+                    let kept = self.copies.remove(at);
+                    self.form = kept.form;
+                    let had = std::mem::replace(&mut self.writes, kept.writes);
+                    return had.saturating_sub(kept.writes);
                 }
             }
             None => {}
         }
+        0
     }
 
     pub fn is_healthy(&self, now_ms: u64) -> bool {

@@ -75,6 +75,8 @@ impl World {
         if let Err(detail) = losses::decided(&self.members[at].state, &words, decided) {
             self.oracle.broken("losses", detail);
         }
+        let gates = decision.waits.iter().map(|wait| wait.code.as_str());
+        self.coverage.waits_at(gates, are_several);
         self.waits = decision.waits;
         if let Some(command) = decision.proposal {
             if let Command::Grant(grant) = &command

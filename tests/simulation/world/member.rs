@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use aegis_updates::base::duration::Millis;
 use aegis_updates::base::ids::{MemberId, NodeName};
 use aegis_updates::base::limits::HEALTH_AGE_MAX;
+use aegis_updates::control::cache::Cache;
 use aegis_updates::fleet::view::{Heard, Host as HostView, Sample};
 use aegis_updates::machine::state::State;
 
@@ -60,6 +61,7 @@ pub struct Member {
     pub removed: bool,
     pub host: Host,
     pub agent: Agent,
+    pub cache: Cache,
     pub tickets: u64,
     /// Crashes of the database in a row, for the parent's backoff.
     pub crash_restarts: u32,
@@ -96,6 +98,8 @@ pub struct Ticking {
 #[derive(Default)]
 pub struct Known {
     pub newest: Option<(u64, Sample)>,
+    /// How far its member had applied by then.
+    pub applied: Option<u64>,
     pub unhealthy_since_ms: Option<u64>,
     /// When it was last called healthy, by its host or by a probe.
     pub healthy_ms: Option<u64>,
@@ -151,8 +155,9 @@ impl Lead {
         }
     }
 
-    pub fn hear(&mut self, node: NodeName, sample: Sample, now_ms: u64) {
+    pub fn hear(&mut self, node: NodeName, sample: Sample, applied: u64, now_ms: u64) {
         let known = self.known.entry(node).or_default();
+        known.applied = Some(applied);
         known.unhealthy_since_ms = if sample.healthy {
             None
         } else {
@@ -211,7 +216,7 @@ impl Lead {
                 .map(|(_, serves)| serves),
             served_ago: known.served_ms.map(since),
             replaced: None,
-            applied: None,
+            applied: known.applied,
         }
     }
 }

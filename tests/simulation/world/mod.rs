@@ -3,32 +3,38 @@
 
 pub mod agent;
 pub mod host;
+pub mod keys;
 pub mod links;
 pub mod log;
 pub mod member;
 
 mod acts;
+mod approvers;
+mod caches;
+mod clients;
 mod clocks;
+mod colleagues;
 mod consensus;
 mod database;
 mod forming;
 mod hearsay;
+mod intruder;
 mod leader;
 mod operator;
 mod others;
+mod programs;
 pub mod truth;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
 use aegis_updates::agent::machine::{Failure, Gave, Input};
+use aegis_updates::base::digest::Digest;
 use aegis_updates::base::ids::{MemberId, PlanId};
 use aegis_updates::decision::waiting::Wait;
 use aegis_updates::machine::commands::Command;
 use aegis_updates::machine::image;
 use aegis_updates::machine::submission::Position;
-use aegis_updates::plans::plan::{Plan, Status};
-use aegis_updates::plans::spec::Kind;
 
 use crate::coverage::Coverage;
 use crate::invariants::{i10, i11};
@@ -91,6 +97,7 @@ pub enum Event {
     Fault,
     FaultsEnd,
     Operator,
+    Colleagues,
     TurnBack(PlanId),
     FallIll(MemberId),
 }
@@ -104,6 +111,8 @@ struct Scheduled {
 pub struct World {
     pub now: u64,
     pub random: Random,
+    /// Of colleagues and hooks: where a seed has none, they move nothing else.
+    pub chance: Random,
     pub setting: Setting,
     pub log: Log,
     pub links: Links,
@@ -118,6 +127,8 @@ pub struct World {
     pub slow_disk_until_ms: u64,
     pub origin_down_until_ms: u64,
     pub results: BTreeMap<(MemberId, u64, u64), Result<Gave, Failure>>,
+    /// The revision and the basis on which a plan is to be executed.
+    previewed: BTreeMap<PlanId, (u64, Digest)>,
     queue: BinaryHeap<Reverse<Scheduled>>,
     scheduled: u64,
 }
@@ -134,6 +145,7 @@ impl World {
         Self {
             now: 0,
             random: Random::new(seed),
+            chance: Random::new(!seed),
             setting,
             log: Log::new(),
             links: Links::default(),
@@ -147,6 +159,7 @@ impl World {
             slow_disk_until_ms: 0,
             origin_down_until_ms: 0,
             results: BTreeMap::new(),
+            previewed: BTreeMap::new(),
             queue: BinaryHeap::new(),
             scheduled: 0,
         }
@@ -218,42 +231,6 @@ impl World {
         true
     }
 
-    /// While a plan brings one, no client reaches the old release on one node and the new one on another. On the way back
-    /// nodes wait for each other no longer than a permit may take, for clients have nobody else.
-    fn look_at_hard_fork(&mut self) {
-        let plan = self.oracle.state.live_plan();
-        let moves = |plan: &&Plan| {
-            let brings = plan.kind == Kind::Update && plan.status == Status::InProgress;
-            plan.strategy.hard_fork && brings
-        };
-        let Some(plan) = plan.filter(moves) else {
-            return;
-        };
-        let serving = self
-            .members
-            .iter()
-            .filter(|member| member.host.serves(self.now));
-        // An earlier plan left it on what this one brings.
-        let serving = serving.filter(|member| !self.oracle.left_out.contains(&member.name));
-        let serving = serving.filter_map(|member| {
-            let progress = plan.nodes.get(&member.name)?;
-            let runs = member.host.process.as_ref()?.digest;
-            let target = plan.target_of(&member.name)?.digest;
-            Some((member.id, runs == target, progress.permitted))
-        });
-        let serving: Vec<_> = serving.collect();
-        let new = serving
-            .iter()
-            .find(|(_, is_new, brought)| *is_new && *brought);
-        let old = serving.iter().find(|(_, is_new, _)| !is_new);
-        if let Some(((new, ..), (old, ..))) = new.zip(old) {
-            let met = Err(format!(
-                "it serves the new release beside the old one of {old}"
-            ));
-            self.truth.judged("hard fork", *new, met);
-        }
-    }
-
     fn handle(&mut self, event: Event) {
         if let Some(later) = self.put_off(&event) {
             return self.at_time(later, event);
@@ -262,7 +239,7 @@ impl World {
             Event::Raft => {
                 self.raft();
                 self.truth.beat(&self.members, self.now);
-                self.look_at_hard_fork();
+                self.clients_act();
                 let strategy = self.setting.strategy.clone().completed();
                 self.oracle
                     .down_by_plan(&self.truth, strategy.max_unavailable as usize);
@@ -313,6 +290,7 @@ impl World {
             Event::Fault => self.fault(),
             Event::FaultsEnd => self.faults_end(),
             Event::Operator => self.operator(),
+            Event::Colleagues => self.colleagues_act(),
             Event::TurnBack(plan) => self.turn_back(plan),
             Event::FallIll(id) => self.fall_ill(id),
         }

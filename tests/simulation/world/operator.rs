@@ -36,7 +36,9 @@ impl World {
             .values()
             .rfind(|plan| plan.status == Status::Pending)
         {
-            let (plan, revision) = (pending.id, Some(pending.revision));
+            let plan = pending.id;
+            let (revision, basis) = self.previewed.remove(&plan).unzip();
+            let revision = revision.or(Some(pending.revision));
             if self.setting.operator_acts && self.random.percent(3) {
                 return self.says("cancel", Command::CancelPlan(CancelPlan { plan }));
             }
@@ -45,7 +47,7 @@ impl World {
                 Command::ExecutePlan(ExecutePlan {
                     plan,
                     revision,
-                    basis: None,
+                    basis,
                 }),
             );
         }
@@ -211,7 +213,7 @@ impl World {
         }
     }
 
-    fn create(&mut self, what: &'static str, asked: usize) {
+    pub fn create(&mut self, what: &'static str, asked: usize) {
         let (release, strategy) = (
             self.setting.asked[asked].clone(),
             self.setting.strategy.clone(),

@@ -3,29 +3,24 @@
 
 use std::collections::BTreeSet;
 
-use aegis_updates::access::principal::{Principal, Role};
-use aegis_updates::access::token::Permission;
-use aegis_updates::base::base64::Base64;
+use aegis_updates::access::principal::Principal;
 use aegis_updates::base::digest::Digest;
 use aegis_updates::base::ids::{MemberId, NodeName, SnapshotId};
 use aegis_updates::machine::approvals;
 use aegis_updates::machine::commands::{
-    AdvanceEpoch, ApprovePlan, ApproveSnapshot, ChangeSettings, Command, CreateToken, ExecutePlan,
-    InvalidateCache, KeepMetadata, NoteBackup, ProposeSnapshot, PruneJournal, TrustRepository,
+    AdvanceEpoch, ApproveSnapshot, Command, ExecutePlan, InvalidateCache, KeepMetadata, NoteBackup,
+    ProposeSnapshot, PruneJournal, TrustRepository,
 };
-use aegis_updates::plans::approval::statement;
 use aegis_updates::plans::plan::{Plan, Status};
 use aegis_updates::plans::spec::{Release, Spec};
+use aegis_updates::plans::strategy::Strategy;
 use aegis_updates::releases::quarantine::Revocation;
 use aegis_updates::releases::repository::{Metadata, Repository, Versions};
 use aegis_updates::snapshots;
-use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair as _};
 
 use super::World;
+use super::approvers::APPROVER;
 use crate::random::Random;
-
-const APPROVER: &str = "approver";
-const TTL_MS: u64 = 86_400_000;
 
 impl World {
     pub fn others_act(&mut self) {
@@ -45,7 +40,9 @@ impl World {
             return self.says("a second team", command);
         }
         match (state.live_plan().cloned(), pending.cloned(), targets) {
-            (None, Some(plan), _) if asks > 0 && chance.percent(60) => self.approve(&plan),
+            (None, Some(plan), _) if asks > 0 && chance.percent(60) => {
+                self.approve(APPROVER, &plan)
+            }
             (None, _, _) if asks == 0 && chance.percent(2) => self.ask_for_approvals(),
             (None, _, None) if chance.percent(4) => self.trust(),
             (Some(plan), _, Some(targets)) if chance.percent(2) => {
@@ -108,7 +105,11 @@ impl World {
             release: Some(self.setting.asked[0].clone()),
             drain_ms: None,
             nodes: Some(nodes),
-            strategy: strategy.clone(),
+            // One team may be more careful than the other.
+            strategy: Strategy {
+                max_unavailable: chance.between(1, strategy.max_unavailable.into()) as u32,
+                ..strategy.clone()
+            },
         }))
     }
 
@@ -209,41 +210,6 @@ impl World {
         let command = Command::KeepMetadata(KeepMetadata { metadata });
         self.says("revoke", command);
     }
-
-    fn ask_for_approvals(&mut self) {
-        let approver = CreateToken {
-            id: APPROVER.to_owned(),
-            hash: Digest::of(APPROVER.as_bytes()),
-            grants: Permission::Role(Role::Approver),
-            ttl_ms: TTL_MS,
-            key: Some(encoded(key().public_key().as_ref())),
-        };
-        self.says("make an approver", Command::CreateToken(approver));
-        self.need_approvals(1);
-    }
-
-    pub fn need_approvals(&mut self, count: usize) {
-        let settings = ChangeSettings {
-            approvals: Some(count),
-            ..ChangeSettings::default()
-        };
-        self.says("ask for approvals", Command::ChangeSettings(settings));
-    }
-
-    fn approve(&mut self, plan: &Plan) {
-        let cluster = self.oracle.state.head.cluster.as_ref();
-        let (Some(cluster), Some(release)) = (cluster, &plan.release) else {
-            return;
-        };
-        let text = statement(&cluster.id, plan.id, plan.revision, release);
-        let approve = ApprovePlan {
-            plan: plan.id,
-            revision: plan.revision,
-            signature: encoded(key().sign(text.as_bytes()).as_ref()),
-        };
-        let command = Command::ApprovePlan(approve);
-        self.says_as(APPROVER, Role::Approver, "approve", command);
-    }
 }
 
 const fn signed(version: u64) -> Versions {
@@ -253,13 +219,4 @@ const fn signed(version: u64) -> Versions {
         snapshot: version,
         targets: version,
     }
-}
-
-fn key() -> Ed25519KeyPair {
-    // Any 32 bytes are one.
-    Ed25519KeyPair::from_seed_unchecked(&[7; 32]).unwrap_or_else(|_| unreachable!("it is a key"))
-}
-
-fn encoded(bytes: &[u8]) -> Base64 {
-    bytes.to_vec().into()
 }

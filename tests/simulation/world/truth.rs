@@ -3,27 +3,36 @@
 
 use std::collections::BTreeMap;
 
+use aegis_updates::agent::machine::{Phase, Work};
 use aegis_updates::base::digest::Digest;
 use aegis_updates::base::duration::Millis;
 use aegis_updates::base::ids::{Generation, MemberId};
-use aegis_updates::fleet::intent::Intent;
 
 use aegis_updates_testbed::rules::{i07, i08};
 
 use super::member::Member;
+use crate::invariants::programs::{self, Verdict};
 
 #[derive(Debug, Clone, Default)]
 pub struct Seen {
     /// At the host's last look its database was healthy.
     pub healthy_at_last_look: bool,
     /// And it was at the last look before the act that now runs was begun: that one the act rests on.
-    healthy_when_told: bool,
+    pub healthy_when_told: bool,
     /// Its daemon took it from traffic, and it has not served since.
     pub down_by_plan: bool,
     down_since_ms: u64,
     /// When its database was last stopped by us, and when its peers last heard it.
     pub stopped_ms: u64,
     pub heard_ms: u64,
+    /// When it last took clients.
+    pub served_ms: u64,
+    /// Since when it could know that its drain is over.
+    pub overdue_ms: Option<u64>,
+    /// What its checks said last, and of which generation.
+    pub checked: Option<(Generation, Verdict)>,
+    /// In this generation a hook failed, and its database has looked healthy ever since.
+    pub hook_failed: Option<Generation>,
     /// When it last asked for leave to restart its database, and when clients last came back.
     pub asked_ms: u64,
     pub ready_ms: u64,
@@ -57,7 +66,7 @@ const BEAT_MAX_MS: u64 = 150;
 const LATELY_MS: u64 = 10_000;
 
 impl Truth {
-    fn host(&mut self, id: MemberId) -> &mut Seen {
+    pub fn host(&mut self, id: MemberId) -> &mut Seen {
         self.hosts.entry(id).or_default()
     }
 
@@ -75,7 +84,9 @@ impl Truth {
     }
 
     pub fn looked(&mut self, id: MemberId, healthy: bool) {
-        self.host(id).healthy_at_last_look = healthy;
+        let host = self.host(id);
+        host.healthy_at_last_look = healthy;
+        host.hook_failed.take_if(|_| !healthy);
     }
 
     /// When this host's database was last stopped by us, and when its peers last heard it.
@@ -98,11 +109,16 @@ impl Truth {
         self.turned(id, members, now_ms, (away, served));
     }
 
-    pub fn decided(&mut self, id: MemberId, intent: &Intent) {
-        let host = self.host(id);
-        if host.decided != intent.generation {
-            host.decided = intent.generation;
-            host.soak = intent.deadlines.soak;
+    pub fn decided(&mut self, id: MemberId, work: &Work) {
+        let (host, intent) = (self.host(id), &work.intent);
+        if std::mem::replace(&mut host.decided, intent.generation) == intent.generation {
+            return;
+        }
+        host.soak = intent.deadlines.soak;
+        let checked = host.checked.filter(|(of, _)| *of == intent.generation);
+        if let Phase::Answered { answer, .. } = &work.phase {
+            let judged = programs::answered(answer, checked.map(|(_, verdict)| verdict));
+            self.judged("checks", id, judged);
         }
     }
 
@@ -145,7 +161,7 @@ impl Truth {
                 seen.heard_ms = now_ms;
             }
             if member.host.serves(now_ms) {
-                seen.down_by_plan = false;
+                (seen.down_by_plan, seen.served_ms) = (false, now_ms);
             }
         }
         if self.down_by_plan().count() > self.down_most.len() {
@@ -193,6 +209,8 @@ impl Truth {
         alone: bool,
     ) {
         self.host(id).stopped_ms = now_ms;
+        let judged = programs::stopped(self.host(id).hook_failed == Some(generation));
+        self.judged("hooks", id, judged);
         let times = self.host(id).stops.entry(generation).or_default();
         *times += 1;
         let judged = i08::once("stop", *times, allowed, alone);

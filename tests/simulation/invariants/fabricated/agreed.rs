@@ -4,37 +4,87 @@ use std::collections::BTreeSet;
 
 use aegis_updates::base::digest::Digest;
 use aegis_updates::base::ids::{PlanId, SnapshotId};
-use aegis_updates::machine::commands::{Command, ExecutePlan, PausePlan};
+use aegis_updates::machine::commands::{Command, ExecutePlan, PausePlan, ReplaceAdmin};
 use aegis_updates::machine::state::State;
-use aegis_updates::plans::approval::Approval;
 use aegis_updates::releases::quarantine::{Cause, Quarantine};
 use aegis_updates::releases::repository::{Metadata, Repository, Versions};
+use aegis_updates::scopes::Scope;
 use aegis_updates::snapshots::{self, Snapshot};
 
-use super::{judged, world};
+use super::{judged, name, world};
+use crate::invariants::orders::{Holder, Orders};
 use crate::invariants::{i16, i17, i19};
+use crate::world::keys;
+
+/// Ann, Bob and Eve have keys. So have Olga, who made the plan, and Fred, whom she brought in.
+fn people() -> Orders {
+    let mut orders = Orders::default();
+    for who in ["ann", "bob", "eve", "olga", "fred"] {
+        let holder = Holder {
+            made_by: if who == "fred" { "olga" } else { "admin" }.to_owned(),
+            key: Some(keys::public(who)),
+            until_wall_ms: u64::MAX,
+            ..Holder::default()
+        };
+        orders.tokens.insert(who.to_owned(), holder);
+    }
+    orders.makers.insert(PlanId(1), "olga".to_owned());
+    orders
+}
 
 #[test]
-fn i16_a_plan_that_begins_with_its_makers_own_approval() {
-    let mut state = world().oracle.state;
-    let judge = |state: &State| i16::approved(state, state.plan(PlanId(1)).unwrap());
-    assert_eq!(judge(&state), Ok(()));
-    state.head.cluster.as_mut().unwrap().settings.approvals = 1;
-    assert!(judge(&state).is_err());
-    let mut token = state.tokens.values().next().unwrap().clone();
-    token.expires_wall_ms = u64::MAX;
-    token.id = "operator".to_owned();
-    state.tokens.insert(token);
-    let plan = state.plans.get_mut(&PlanId(1)).unwrap();
-    plan.approvals.push(Approval {
-        by: "operator".to_owned(),
-        key: vec![1].into(),
-        revision: plan.revision,
-        wall_ms: 0,
-    });
-    assert!(judge(&state).is_err());
-    state.plans.get_mut(&PlanId(1)).unwrap().creator = "token somebody-else".to_owned();
-    assert_eq!(judge(&state), Ok(()));
+fn i16_approvals_by_the_maker_of_another_revision_by_outsiders_or_by_who_is_out() {
+    let state = world().oracle.state;
+    let plan = state.plan(PlanId(1)).unwrap();
+    let mut orders = people();
+    orders.approvals_needed = 1;
+    let begins = |orders: &Orders, given: &[(u64, &str)]| {
+        let given = given.iter().map(|(of, by)| (plan.id, *of, by.to_string()));
+        let orders = Orders {
+            approvals: given.collect(),
+            ..orders.clone()
+        };
+        i16::approved(&orders, plan, 0).is_ok()
+    };
+    assert!(begins(&orders, &[(1, "fred")]));
+    assert!(!begins(&orders, &[(1, "olga"), (0, "ann")]));
+    orders.tokens.get_mut("fred").unwrap().is_out = true;
+    assert!(!begins(&orders, &[(1, "fred")]));
+    let scope = Scope {
+        name: name(9),
+        nodes: [name(2)].into(),
+        approvers: ["ann", "bob", "olga"].map(str::to_owned).into(),
+        rollback: None,
+    };
+    orders.scopes.insert(name(9), scope);
+    assert!(begins(&orders, &[(1, "ann"), (1, "bob")]));
+    assert!(!begins(&orders, &[(1, "ann"), (1, "eve")]));
+    let may = |who: &str| i16::may_approve(&orders, plan, &who.to_owned()).is_ok();
+    assert_eq!(["ann", "eve", "olga"].map(may), [true, false, false]);
+}
+
+#[test]
+fn i16_an_administrator_who_is_replaced_by_too_few() {
+    let (state, orders) = (world().oracle.state, people());
+    let text = keys::replacement(&state, "olga", "nina");
+    let by = |signers: &[&str]| {
+        let signatures = signers.iter().map(|who| keys::signature(who, &text));
+        let replace = Command::ReplaceAdmin(ReplaceAdmin {
+            old: "olga".to_owned(),
+            new: "nina".to_owned(),
+            signatures: signatures.collect(),
+            at_epoch: None,
+        });
+        judged(
+            |step| i16::judge(step, &orders),
+            &replace,
+            &state,
+            &state,
+            &[],
+        )
+    };
+    assert_eq!(by(&["ann", "eve"]), Ok(()));
+    assert!(by(&["ann", "olga", "fred"]).is_err());
 }
 
 #[test]
@@ -111,6 +161,18 @@ fn i19_a_write_behind_the_fence_and_a_fence_that_stays_up() {
     fenced(&mut state, 8);
     assert!(judged(i19::judge, &write, &state, &state, &[]).is_err());
     assert_eq!(judged(i19::judge, &stop, &state, &state, &[]), Ok(()));
+    let mut orders = Orders::default();
+    orders.aborted.insert(SnapshotId(1));
+    assert!(
+        judged(
+            |step| i19::stays_aborted(step, &orders),
+            &stop,
+            &state,
+            &state,
+            &[]
+        )
+        .is_err()
+    );
     state.head.clock.run_ms += 60_000;
     assert!(judged(i19::judge, &stop, &state, &state, &[]).is_err());
 }

@@ -13,7 +13,7 @@ use aegis_updates::plans::plan::Status;
 use aegis_updates::plans::progress;
 use aegis_updates::plans::spec::Binary;
 
-use super::{evidence, grant, judged, name, record, world};
+use super::{FIRST, evidence, grant, judged, name, record, world};
 use crate::invariants::{i10, i21, members, permits};
 use crate::oracle::{Step, Times};
 use crate::world::World;
@@ -142,6 +142,7 @@ fn i10_a_node_that_goes_back_to_what_it_did_not_come_from() {
         i10::judge_state(&Step {
             now_ms: 0,
             appended_ms: 0,
+            actor: &FIRST,
             command: &Command::Tick(Tick { previous_ms: 0 }),
             before: None,
             after,
@@ -179,6 +180,7 @@ fn i10_a_node_that_goes_back_to_what_it_did_not_come_from() {
         node.intent.as_mut().unwrap().goal = Goal::Rollback {
             target,
             marked: false,
+            keeps_writes: false,
         };
         state
     };
@@ -196,6 +198,7 @@ fn i21_a_downgrade_without_permission_and_a_way_back_that_is_refused_or_gone() {
         i21::judge(&Step {
             now_ms: 0,
             appended_ms: 0,
+            actor: &FIRST,
             command,
             before: None,
             after: state,

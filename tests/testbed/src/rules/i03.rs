@@ -1,5 +1,6 @@
 //! I3: no node is taken for an update while another, on the recorded evidence, is unhealthy or unknown. Slot holders
-//! are in hand already; a skipped node does not block; sick nodes of the plan do not wait for one another.
+//! are in hand already; a skipped node does not block; sick nodes of the plan do not wait for one another. A person may
+//! override this gate by its name.
 
 use super::of_facts;
 use super::standing::{Standing, seen};
@@ -21,7 +22,7 @@ pub fn judge(before: &Standing, _term: u64, fact: &Fact) -> Result<(), String> {
     else {
         return Ok(());
     };
-    if goal != "update" {
+    if goal != "update" || before.past_outsiders.contains(plan) {
         return Ok(());
     }
     let is_sick = seen(evidence, node) == Some(false);

@@ -7,6 +7,7 @@ use aegis_updates::base::ids::{Generation, MemberId, NodeName, PlanId};
 use aegis_updates::base::limits::HEALTH_AGE_MAX;
 use aegis_updates::fleet::intent::{Evidence, PermitKind};
 use aegis_updates::journal::fact::Fact;
+use aegis_updates::plans::gates::Gate;
 use aegis_updates::plans::strategy::Strategy;
 
 #[derive(Debug, Clone, Default)]
@@ -21,6 +22,8 @@ pub struct Standing {
     /// The release of each plan, and those that no plan may bring.
     pub brings: BTreeMap<PlanId, String>,
     pub quarantined: BTreeSet<String>,
+    /// Plans that somebody lets go on beside unhealthy and unknown nodes.
+    pub past_outsiders: BTreeSet<PlanId>,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -82,6 +85,14 @@ impl Standing {
             }
             Fact::QuarantineLifted { version, .. } => {
                 self.quarantined.remove(version);
+            }
+            Fact::GateOverridden {
+                plan,
+                gate: Gate::Outsiders,
+                withdrawn,
+            } => {
+                self.past_outsiders.retain(|other| other != plan);
+                self.past_outsiders.extend((!withdrawn).then_some(*plan));
             }
             Fact::HandoffFailed { .. } => self.handoff_failed_in = Some(term),
             Fact::NodeStatus { plan, node, to, .. } => {
