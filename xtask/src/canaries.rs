@@ -3,6 +3,7 @@
 
 mod changes;
 mod list;
+mod orders;
 mod tree;
 
 use std::process::{Command, Output};
@@ -11,7 +12,7 @@ use std::time::Instant;
 use list::{CANARIES, Canary, Net};
 use tree::VARIABLE;
 
-use crate::executables::{Build, Seeds, built, replayed};
+use crate::executables::{Build, Seeds, built, built_alone, replayed};
 use crate::setup::{self, Ready};
 use crate::step::{Failure, at, say};
 
@@ -88,7 +89,7 @@ fn hunt(ready: &Ready, canary: &Canary) -> Result<Option<Caught>, Failure> {
 
 /// The simulation's seeds, a few at a time, until one breaks an invariant.
 fn by_seeds(ready: &Ready, canary: &Canary) -> Result<Option<Caught>, Failure> {
-    let simulation = built(ready, "simulation", Build::Daily)?;
+    let simulation = built_alone(ready, "simulation")?;
     for from in (1..=SEEDS_MAX).step_by(SEEDS_AT_ONCE as usize) {
         let output = Command::new(&simulation)
             .args(["--exact", "seeds", "--nocapture"])

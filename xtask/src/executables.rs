@@ -69,6 +69,16 @@ pub fn built(ready: &Ready, name: &str, how: Build) -> Result<PathBuf, Failure> 
     of(&mut build, name)
 }
 
+/// One that starts no program, in a directory where nothing else is built yet.
+pub fn built_alone(ready: &Ready, name: &str) -> Result<PathBuf, Failure> {
+    let mut build = ready.cargo();
+    build
+        .args(["test", "--workspace", "--no-run", "--test", name])
+        .args(["--message-format", "json-render-diagnostics"])
+        .args(FEATURES);
+    of(&mut build, name)
+}
+
 /// How much the seeds of a replay are to cost: many are worth a longer compilation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Seeds {

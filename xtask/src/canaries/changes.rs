@@ -9,7 +9,7 @@ pub struct Change {
     pub planted: &'static str,
 }
 
-const fn change(
+pub const fn change(
     canary: &'static str,
     file: &'static str,
     sound: &'static str,
@@ -23,7 +23,11 @@ const fn change(
     }
 }
 
-pub const CHANGES: &[Change] = &[
+pub fn all() -> impl Iterator<Item = &'static Change> {
+    CHANGES.iter().chain(super::orders::ORDERS)
+}
+
+const CHANGES: &[Change] = &[
     // A release that was revoked while it is being rolled is rolled on.
     change(
         "quarantine-ignored",

@@ -100,6 +100,33 @@ pub const CANARIES: &[Canary] = &[
     caught_by("back-past-no-return", SEEDS),
     caught_by("quarantine-ignored", SEEDS),
     caught_by("older-metadata-counts", SEEDS),
+    // What people order, and what clients are promised.
+    caught_by("hold-ignored", SEEDS),
+    caught_by("any-hold-released", SEEDS),
+    caught_by("window-ignored", SEEDS),
+    caught_by("window-end-ignored", SEEDS),
+    caught_by("canary-does-not-pause", SEEDS),
+    caught_by("canary-not-alone", SEEDS),
+    caught_by("drain-never-expires", SEEDS),
+    caught_by("override-opens-all", SEEDS),
+    caught_by("stale-preview-accepted", SEEDS),
+    caught_by("checks-no-ignored", SEEDS),
+    caught_by("checks-silence-passes", SEEDS),
+    caught_by("failed-hook-ignored", SEEDS),
+    caught_by("hooks-on-the-way-back", SEEDS),
+    caught_by("outsider-approves", SEEDS),
+    caught_by("participant-not-awaited", SEEDS),
+    caught_by("ended-approval-counts", SEEDS),
+    caught_by("revoked-token-obeyed", SEEDS),
+    caught_by("budget-for-each-plan", SEEDS),
+    caught_by("residency-misread", SEEDS),
+    caught_by("abort-ignored", SEEDS),
+    caught_by("cache-barrier-skipped", SEEDS),
+    caught_by("common-floor-ignored", SEEDS),
+    caught_by("no-drain-grace", SEEDS),
+    caught_by("writes-given-up", SEEDS),
+    caught_by("foreign-word-obeyed", SEEDS),
+    caught_by("secret-in-refusal", SEEDS),
     // On the host, below all that is decided together.
     caught_by("second-look-skipped", SEEDS),
     caught_by("left-drained", SEEDS),
@@ -125,12 +152,12 @@ const fn caught_by(name: &'static str, nets: &'static [Net]) -> Canary {
 mod tests {
     use std::collections::BTreeSet;
 
-    use super::super::changes::CHANGES;
+    use super::super::changes;
     use super::*;
 
     #[test]
     fn every_bug_is_listed_once_and_changes_something() {
-        let changed: BTreeSet<_> = CHANGES.iter().map(|change| change.canary).collect();
+        let changed: BTreeSet<_> = changes::all().map(|change| change.canary).collect();
         let listed: BTreeSet<_> = CANARIES.iter().map(|canary| canary.name).collect();
         assert_eq!(listed, changed);
         assert_eq!(listed.len(), CANARIES.len(), "each once");

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::SystemTime;
 
-use super::changes::{CHANGES, Change};
+use super::changes::{self, Change};
 use crate::step::{Failure, answer, at};
 
 /// Names the bug that a process has.
@@ -30,7 +30,8 @@ pub fn lay(workspace: &Path, below: &Path) -> Result<PathBuf, Failure> {
         "-z",
     ]);
     let files = answer(list.current_dir(workspace))?;
-    let planted = modified(&workspace.join(file!()).with_file_name("changes.rs"))?;
+    let written = |name| modified(&workspace.join(file!()).with_file_name(name));
+    let planted = written("changes.rs")?.max(written("orders.rs")?);
     for file in files.split('\0').filter(|file| !file.is_empty()) {
         let (from, to) = (workspace.join(file), tree.join(file));
         // Deleted, and not yet committed so.
@@ -38,7 +39,7 @@ pub fn lay(workspace: &Path, below: &Path) -> Result<PathBuf, Failure> {
             continue;
         }
         let bytes = fs::read(&from).map_err(at(from.display()))?;
-        let is_changed = CRATES.contains(&file) || CHANGES.iter().any(|change| change.file == file);
+        let is_changed = CRATES.contains(&file) || changes::all().any(|change| change.file == file);
         let (bytes, time) = match is_changed {
             true => {
                 let text = String::from_utf8(bytes).map_err(at(from.display()))?;
@@ -55,7 +56,7 @@ pub fn lay(workspace: &Path, below: &Path) -> Result<PathBuf, Failure> {
 }
 
 fn with_bugs(file: &str, mut text: String) -> Result<String, Failure> {
-    for change in CHANGES.iter().filter(|change| change.file == file) {
+    for change in changes::all().filter(|change| change.file == file) {
         if text.matches(change.sound).count() != 1 {
             return Err(Failure(format!(
                 "{file} does not hold exactly one of what {} changes: {:?}",
@@ -106,7 +107,7 @@ mod tests {
     #[test]
     fn every_planted_bug_has_its_place_in_the_sources() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-        for change in CHANGES {
+        for change in changes::all() {
             let text = fs::read_to_string(root.join(change.file)).unwrap();
             let text = with_bugs(change.file, text).unwrap_or_else(|failure| panic!("{failure}"));
             let asks = format!("crate::is_planted({:?})", change.canary);
