@@ -138,6 +138,7 @@ fn i19_a_write_behind_the_fence_and_a_fence_that_stays_up() {
             proposed_wall_ms: 0,
             ended_wall_ms: None,
             found: Default::default(),
+            signatures: Default::default(),
             status: snapshots::Status::Fenced {
                 index,
                 until_run_ms,
