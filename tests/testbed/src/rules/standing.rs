@@ -80,20 +80,6 @@ impl Standing {
             } => {
                 self.brings.insert(*plan, version.clone());
             }
-            Fact::Quarantined { version, .. } => {
-                self.quarantined.insert(version.clone());
-            }
-            Fact::QuarantineLifted { version, .. } => {
-                self.quarantined.remove(version);
-            }
-            Fact::GateOverridden {
-                plan,
-                gate: Gate::Outsiders,
-                withdrawn,
-            } => {
-                self.past_outsiders.retain(|other| other != plan);
-                self.past_outsiders.extend((!withdrawn).then_some(*plan));
-            }
             Fact::HandoffFailed { .. } => self.handoff_failed_in = Some(term),
             Fact::NodeStatus { plan, node, to, .. } => {
                 self.node(node).part = Some((*plan, to == "Skipped"));
@@ -132,6 +118,27 @@ impl Standing {
                 node, generation, ..
             } => {
                 self.acts(node, *generation);
+            }
+            _ => self.take_order(fact),
+        }
+    }
+
+    /// What is forbidden or allowed for a while.
+    fn take_order(&mut self, fact: &Fact) {
+        match fact {
+            Fact::Quarantined { version, .. } => {
+                self.quarantined.insert(version.clone());
+            }
+            Fact::QuarantineLifted { version, .. } => {
+                self.quarantined.remove(version);
+            }
+            Fact::GateOverridden {
+                plan,
+                gate: Gate::Outsiders,
+                withdrawn,
+            } => {
+                self.past_outsiders.retain(|other| other != plan);
+                self.past_outsiders.extend((!withdrawn).then_some(*plan));
             }
             _ => {}
         }
