@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use aegis_updates::base::digest::Digest;
 use aegis_updates::base::ids::MemberId;
 
 use crate::world::member::Daemon;
@@ -221,6 +222,17 @@ impl World {
             };
             self.member_mut(id).daemon = Daemon::Frozen { until_ms };
             self.at_time(until_ms, Event::Thaw(id));
+        }
+    }
+
+    /// The second between the swap and the copy of the data is too short to be left to chance alone.
+    pub fn strike_before_start(&mut self, id: MemberId, installed: Digest) {
+        let mut asked = self.setting.asked.iter();
+        let copies = asked.any(|asked| asked.sha256 == installed && asked.back_up_data);
+        if copies && self.faulty() && self.chance.percent(10) {
+            self.coverage.meets("a reboot before the data are copied");
+            let gap = self.chance.between(1, 150);
+            self.at_time(self.now + gap, Event::PowerCut(id));
         }
     }
 

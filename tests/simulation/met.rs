@@ -35,6 +35,7 @@ pub const WANTED: &[&str] = &[
     "gate_slot beside another plan",
     "canaries wait for a word",
     "a drain's time is over",
+    "a reboot before the data are copied",
     "a hook fails",
     "a check says no",
     "a check gives no answer",

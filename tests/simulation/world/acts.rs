@@ -276,6 +276,7 @@ impl World {
         host.locked = locked || (awaits_data && not_after_ms.is_some());
         host.aside = None;
         self.swap_is_covered(id, digest);
+        self.strike_before_start(id, digest);
         self.trace
             .say(now, format_args!("{name} swapped to {}", digest.short()));
         let alone = self.member(id).agent.disk.alone.is_some();

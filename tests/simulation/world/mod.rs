@@ -92,6 +92,7 @@ pub enum Event {
     },
     StartDaemon(MemberId),
     Thaw(MemberId),
+    PowerCut(MemberId),
     PowerOn(MemberId),
     Heal,
     Fault,
@@ -285,6 +286,7 @@ impl World {
                 }
             }
             Event::Thaw(id) => self.thaw(id),
+            Event::PowerCut(id) => self.power_off(id, self.now + 2_000),
             Event::PowerOn(id) => self.power_on(id),
             Event::Heal => self.links.heal(),
             Event::Fault => self.fault(),
