@@ -62,7 +62,7 @@ pub enum Goal {
     Rollback {
         target: Binary,
         marked: bool,
-        /// The data go back too, and no person asked for it: the host refuses where clients wrote since.
+        /// No person asked for it: the host refuses where older data would come back, and clients wrote since.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         keeps_writes: bool,
     },

@@ -114,6 +114,7 @@ impl Turn<'_> {
     fn begin_restoring(&mut self, probe: &HealthProbe, target: Option<Binary>) -> Flow {
         let digest = target.map(|target| target.digest);
         let helps = digest.filter(|digest| probe.database.installed != Some(*digest));
+        let helps = helps.filter(|digest| !self.costs_writes(*digest));
         self.ledger.alone = Some(match helps {
             Some(digest) => Alone::Restoring { part: 0, digest },
             None => Alone::Restored,
@@ -133,6 +134,14 @@ impl Turn<'_> {
             }
         }
         let deadlines = self.deadlines();
+        let probe = self.memory.probe.as_ref();
+        if part == SWAPPED && probe.is_some_and(|probe| probe.database.healthy) {
+            // It healed too late to stay, and may have clients again.
+            self.set_ready(false);
+            if self.elapsed(self.ledger.unready_ms) < deadlines.drain_grace.0 {
+                return Flow::Wait;
+            }
+        }
         let act = match part {
             part if part < PREPARED => {
                 self.ledger.prepared = Some(digest);
@@ -239,7 +248,6 @@ impl Turn<'_> {
     /// `None`: there is none, or only a person may go back to it.
     fn rollback_target(&self) -> Option<Binary> {
         match self.work().map(|work| &work.intent.goal) {
-            _ if self.costs_writes() => None,
             // It would change the restored data again.
             _ if self
                 .work()

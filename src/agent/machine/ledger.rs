@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::action::Effect;
 use super::input::{Failure, Process};
-use super::written::Changed;
+use super::written::Copied;
 use crate::base::digest::Digest;
 use crate::base::ids::{Generation, NodeName};
 use crate::fleet::intent::{Goal, Intent, PermitKind};
@@ -47,7 +47,7 @@ pub struct Ledger {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unrestored: Option<Digest>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub changed: Option<Changed>,
+    pub copied: Option<Copied>,
     /// The last binary that was seen healthy.
     pub good: Option<Binary>,
     /// It lies among the backups, whatever becomes of the installed file.
@@ -170,7 +170,7 @@ impl Ledger {
             prepared: None,
             swapped: false,
             unrestored: None,
-            changed: None,
+            copied: None,
             good: None,
             kept: None,
             foreign: None,
@@ -190,7 +190,7 @@ impl Ledger {
             drained: self.drained,
             prepared: self.prepared,
             unrestored: self.unrestored,
-            changed: self.changed,
+            copied: self.copied,
             good: self.good,
             kept: self.kept,
             foreign: self.foreign,

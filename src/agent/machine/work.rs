@@ -65,8 +65,7 @@ impl Turn<'_> {
             return self.put_back_for(answer);
         }
         if let Goal::Rollback { target, .. } = &work.intent.goal
-            && probe.database.installed != Some(target.digest)
-            && self.costs_writes()
+            && self.costs_writes(target.digest)
         {
             let detail = "going back would give up what clients wrote here since the update";
             return self.fail(Step::Draining, Class::ApplyFailed, detail);
@@ -88,9 +87,8 @@ impl Turn<'_> {
         if step == Step::Restarting
             && let Some(wanted) = self.work().and_then(|work| work.intent.goal.wants())
         {
-            let (wanted, copies) = (wanted.digest, self.work().and_then(Work::copies));
-            self.remember_irreversible(wanted);
-            self.note_restart(wanted, copies.is_some());
+            self.remember_irreversible(wanted.digest);
+            self.note_copy();
         }
         let now_ms = self.now.ms;
         self.change(|work| {

@@ -4,38 +4,55 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::action::DataCopy;
+use super::ledger::Work;
 use super::turn::Turn;
 use crate::base::digest::Digest;
+use crate::base::ids::PlanId;
 use crate::fleet::intent::Goal;
+use crate::fleet::observation::Database;
 
-/// The release for which the data were copied.
+/// The newest copy of the data. Starting the program that left them so puts them back, in whichever plan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Changed {
-    pub release: Digest,
-    pub has_served: bool,
+pub struct Copied {
+    pub of: Digest,
+    pub plan: PlanId,
+    /// Another program has had clients since.
+    pub is_outdated: bool,
 }
 
 impl Turn<'_> {
-    /// This binary is started next. One that is tried again goes on with the data as it left them.
-    pub fn note_restart(&mut self, wanted: Digest, copies_data: bool) {
-        let kept = self.ledger.changed.filter(|known| known.release == wanted);
-        self.ledger.changed = kept.or(copies_data.then_some(Changed {
-            release: wanted,
-            has_served: false,
-        }));
+    /// A node that is tried again keeps the copy of its first try.
+    pub fn note_copy(&mut self) {
+        if let Some(DataCopy { of, plan, .. }) = self.work().and_then(Work::copies) {
+            let is_same = |known: &Copied| (known.of, known.plan) == (of, plan);
+            let kept = self.ledger.copied.filter(is_same);
+            self.ledger.copied = kept.or(Some(Copied {
+                of,
+                plan,
+                is_outdated: false,
+            }));
+        }
     }
 
     /// In the turn that lets them in, so it is on the disk before the first one writes.
     pub fn note_clients(&mut self) {
-        if let (Some(changed), Some(probe)) = (&mut self.ledger.changed, &self.memory.probe) {
-            let runs = probe.database.digest.or(probe.database.installed);
-            changed.has_served |=
-                self.ledger.ready && probe.answers && runs == Some(changed.release);
+        let (Some(copied), Some(probe)) = (&mut self.ledger.copied, &self.memory.probe) else {
+            return;
+        };
+        let Database {
+            digest, installed, ..
+        } = probe.database;
+        let is_fresh = probe.at_ms >= self.memory.changed_ms && !self.ledger.swapped;
+        if digest.or(installed) != Some(copied.of) {
+            copied.is_outdated |= self.ledger.ready && probe.answers;
+        } else if is_fresh && digest == installed {
+            self.ledger.copied = None;
         }
     }
 
-    /// Going back would give up what clients wrote, and no person has asked for that.
-    pub fn costs_writes(&self) -> bool {
+    /// Going back to this program would give up what clients wrote, and no person has asked for that.
+    pub fn costs_writes(&self, target: Digest) -> bool {
         let is_asked_for = matches!(
             self.work().map(|work| &work.intent.goal),
             Some(Goal::Rollback {
@@ -43,9 +60,7 @@ impl Turn<'_> {
                 ..
             })
         );
-        let probe = self.memory.probe.as_ref();
-        let installed = probe.and_then(|probe| probe.database.installed);
-        let is_written = |known: Changed| known.has_served && installed == Some(known.release);
-        self.ledger.changed.is_some_and(is_written) && !is_asked_for
+        let is_lost = |copied: Copied| copied.is_outdated && copied.of == target;
+        self.ledger.copied.is_some_and(is_lost) && !is_asked_for
     }
 }

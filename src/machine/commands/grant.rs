@@ -215,7 +215,7 @@ impl Grant {
             Purpose::Rollback { marked } => Goal::Rollback {
                 target: back,
                 marked,
-                keeps_writes: plan.backs_up_data() && !plan.back_by_hand,
+                keeps_writes: !plan.back_by_hand,
             },
         })
     }

@@ -103,7 +103,8 @@ impl World {
             let newest = lead.known.get(name).and_then(|known| known.newest.as_ref());
             newest.is_some_and(|(at_ms, _)| self.now - at_ms <= HEALTH_AGE_MAX.0)
         };
-        let others = self.members.iter().filter(|other| !other.removed);
+        let others = self.members.iter();
+        let others = others.filter(|other| member.state.nodes.contains_key(&other.name));
         let heard: Vec<(NodeName, u64)> = others
             .filter(|other| other.name != *node && is_heard(&other.name))
             .map(|other| (other.name.clone(), other.applied as u64))
