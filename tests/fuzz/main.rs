@@ -13,6 +13,9 @@ mod faults;
 #[path = "../simulation/invariants/mod.rs"]
 mod invariants;
 #[allow(dead_code)]
+#[path = "../simulation/met.rs"]
+mod met;
+#[allow(dead_code)]
 #[path = "../simulation/oracle.rs"]
 mod oracle;
 #[path = "../simulation/random.rs"]

@@ -48,6 +48,14 @@ pub struct Step<'a> {
 }
 
 impl Step<'_> {
+    /// Of a person, the id of their token.
+    pub fn by(&self) -> String {
+        match self.actor {
+            Principal::Token { id, .. } => id.clone(),
+            other => other.to_string(),
+        }
+    }
+
     /// An accepted grant that does not lead back, and its plan as it was before.
     pub fn forward_grant(&self) -> Option<(&Grant, &Plan)> {
         let (Command::Grant(grant), Ok(_)) = (self.command, self.result) else {

@@ -19,7 +19,7 @@ pub fn judge(step: &Step<'_>, orders: &Orders) -> Result<(), String> {
             approved(orders, &state.plans[id], state.head.clock.wall_ms)
         }
         (Command::ApprovePlan(approve), Ok(Reply::Done)) => {
-            may_approve(orders, &state.plans[&approve.plan], &step.actor.called())
+            may_approve(orders, &state.plans[&approve.plan], &step.by())
         }
         (Command::ReplaceAdmin(replace), Ok(_)) => replaced(step, orders, replace),
         _ => Ok(()),

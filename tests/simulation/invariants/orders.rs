@@ -68,7 +68,7 @@ impl Orders {
             return;
         };
         if matches!(step.actor, Principal::Token { .. }) && *reply != Reply::Unchanged {
-            let by = step.actor.called();
+            let by = step.by();
             self.of_plans(step, reply, &by);
             self.of_the_cluster(step, by);
         }

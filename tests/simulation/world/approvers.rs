@@ -31,7 +31,7 @@ impl World {
             return self.bring_people_in();
         }
         let waits = |plan: &&Plan| plan.status == Status::Pending;
-        let pending = state.plans.open().filter(waits).last().cloned();
+        let pending = state.plans.open().rfind(waits).cloned();
         if let Some(plan) = pending {
             for who in SIGNERS {
                 if self.chance.percent(50) {
