@@ -17,7 +17,7 @@ const MEANINGS = {
   maintenance: "Somebody has taken this node out of the balancer, to work on its host.",
   going_back: "The nodes return to the release that they ran before.",
   attention: "This stays as it is until somebody acts.",
-  no_quorum: "Each host runs a daemon that updates its database. Until most of them answer, nothing can be updated or undone.",
+  no_quorum: "This is about the updater: a database serves on without its daemon. Until most daemons answer, nothing can be updated or undone.",
 };
 const COLOURS = { ok: "good", attention: "bad", no_quorum: "bad" };
 // Between these a node is out of the balancer.
@@ -240,10 +240,10 @@ function showNodes(nodes, steps) {
   const rest = [...versions].map(([version, count]) => `${count} on ${version ?? "an unknown version"}`).join(", ");
   $("all").textContent = showsAll ? "fewer" : `show ${shown.length ? `the other ${more}` : "them"}: ${rest}`;
   $("legend").hidden = begins.length === 0;
-  $("span").textContent = begins.length ? `Time line of ${told(until - from)}:` : "";
+  $("span").textContent = begins.length ? `Left to right, ${told(until - from)} in time:` : "";
   const count = (answer) => nodes.filter((node) => (node.in_balancer ?? null) === answer).length;
   const served = `${count(true)} of ${nodes.length} nodes get requests`;
-  $("served").textContent = count(null) ? `At least ${served}; no report from ${count(null)}` : served;
+  $("served").textContent = count(null) ? `At least ${served}; for ${count(null)} more it is not known` : served;
 }
 
 function button(text, plan, title, effect, act) {
