@@ -210,6 +210,9 @@ impl Preview {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Simulated {
     pub played: Vec<Played>,
+    /// What a scope says about going back, where that counts before the plan's strategy.
+    #[serde(default)]
+    pub caution: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

@@ -82,12 +82,7 @@ pub async fn run(session: &Session, verbs: Verbs) -> Done {
             key,
             at_epoch,
         }) => {
-            // Whoever is to go may have revoked the other one.
-            if !epochs.administrators.contains(&old) {
-                let known = epochs.administrators.join(", ");
-                let what = format!("`{old}` is no administrator; these are: {known}");
-                return Err(Failure::usage(what));
-            }
+            check(&epochs, &old, at_epoch)?;
             let cluster = &epochs.cluster;
             let flag = at_epoch.map_or_else(String::new, |epoch| format!(" --at-epoch {epoch}"));
             let when = at_epoch.map_or_else(String::new, |epoch| format!(", at epoch {epoch}"));
@@ -127,9 +122,34 @@ pub async fn run(session: &Session, verbs: Verbs) -> Done {
                 .post::<api::Done>("/epochs/identity", &Advance { from })
                 .await?;
             note!("epoch {} has begun", from + 1);
+            for due in epochs
+                .replacements
+                .iter()
+                .filter(|one| one.epoch == from + 1)
+            {
+                note!("{} is administrator no more, and {} is", due.old, due.new);
+            }
         }
     }
     Ok(Exit::Reached)
+}
+
+/// Before anybody signs what cannot be meant.
+fn check(epochs: &Epochs, old: &String, at_epoch: Option<u64>) -> Result<(), Failure> {
+    // Whoever is to go may have revoked the other one.
+    if !epochs.administrators.contains(old) {
+        let known = epochs.administrators.join(", ");
+        let what = format!("`{old}` is no administrator; these are: {known}");
+        return Err(Failure::usage(what));
+    }
+    if let Some(past) = at_epoch.filter(|at| *at <= epochs.identity) {
+        let now = epochs.identity;
+        let what = format!(
+            "epoch {past} has begun, and this is {now}: name a later one, or none for at once"
+        );
+        return Err(Failure::usage(what));
+    }
+    Ok(())
 }
 
 async fn replace(session: &Session, body: ReplaceAdmin, epoch: u64) -> Result<(), Failure> {
@@ -139,7 +159,8 @@ async fn replace(session: &Session, body: ReplaceAdmin, epoch: u64) -> Result<()
         .await?;
     if let Some(later) = body.at_epoch.filter(|at| *at > epoch) {
         note!("{old} is administrator until identity epoch {later} begins; this is {epoch}");
-        note!("an administrator begins the next one with `aegis-updates epoch advance`");
+        note!("the next one begins with `aegis-updates epoch advance`");
+        note!("and by itself whenever a member, an administrator or the trusted root changes");
         return Ok(());
     }
     note!("{old} is administrator no more, and {new} is");

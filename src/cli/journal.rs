@@ -275,7 +275,7 @@ fn verify(path: &Path) -> Done {
         say::data(&format!("snapshot {snapshot} says journal {chain}"));
         if !signers.is_empty() {
             say::data(&format!(
-                "  its records are signed by {}",
+                "  signed by the first majority that agreed: {}",
                 output::cell(signers)
             ));
         }

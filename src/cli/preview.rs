@@ -24,7 +24,11 @@ const PLAYED: &[Column<Played>] = columns![Played:
 async fn simulated(session: &Session, body: &CreatePlan) -> Done {
     let answer: Simulated = session.client.preview("/plans/simulate", body).await?;
     output::rows(session.globals.output, &answer, &answer.played, PLAYED);
+    if let Some(caution) = &answer.caution {
+        note!("careful: {caution}");
+    }
     note!("no node was touched; times are those of a small database");
+    note!("nothing was waited for: no approval, hold, window, backup, or your word after a canary");
     Ok(Exit::Reached)
 }
 

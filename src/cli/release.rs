@@ -166,6 +166,12 @@ async fn list(session: &Session) -> Result<(), Failure> {
 async fn upload(session: &Session, version: &str, file: PathBuf) -> Result<(), Failure> {
     is_program(&file).map_err(Failure::usage)?;
     sent::upload(session, file, version).await?;
+    let known: Releases = session.client.get("/releases").await?;
+    let is_signed =
+        |release: &api::releases::Release| release.version == version.trim_start_matches('v');
+    if known.url.is_some() && !known.releases.iter().any(is_signed) {
+        note!("careful: this cluster runs signed releases only, and {version} is not signed yet");
+    }
     note!("{version} lies in the cluster until other releases take its room; to roll it:");
     data(&format!("aegis-updates roll {version}"));
     Ok(())

@@ -44,6 +44,7 @@ pub enum ScopeVerb {
 
 const SCOPES: &[Column<Scope>] = columns![Scope:
     "SCOPE" name, "NODES" nodes, "RUNS" versions, "NOW" transition, "APPROVERS" approvers,
+    "ROLLBACK" rollback,
 ];
 const SCOPE: &[Column<Scope>] = columns![Scope:
     "scope" name, "kind" kind, "nodes" nodes, "approvers" approvers, "rollback" rollback,

@@ -209,6 +209,7 @@ fn newest(update: &NewestUpdate, is_quiet: bool) -> Vec<String> {
         (_, Some(plan)) if update.back.is_empty() => {
             format!("{to} was taken back by {plan}, {ago}")
         }
+        (_, Some(plan)) => format!("{to} was taken back in part by {plan}, {ago}"),
         (PlanStatus::Cancelled, _) if update.back.is_empty() => {
             format!("{to} was cancelled {ago}, and no node runs it")
         }

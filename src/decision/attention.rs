@@ -58,6 +58,7 @@ pub fn explain(state: &State, view: &ClusterView) -> Vec<Wait> {
     waits.extend(released(state, view));
     waits.extend(configured(state, view));
     waits.extend(watched(state));
+    waits.extend(state.head.replacements.iter().map(waiting::replacement));
     waits.extend(
         held::hold(state)
             .err()

@@ -103,7 +103,7 @@ fn fell_ill(
     if !counts || quorum::is_being_lost(state, view, plan).is_err() {
         return None;
     }
-    let detail = format!("unhealthy for {ill} after it was updated");
+    let detail = format!("unhealthy for {} after it was updated", told(ill.0));
     Some(fail(plan, node, Class::HealthGateFailed, detail))
 }
 

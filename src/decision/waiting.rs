@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use semver::Version;
 
 pub use super::wait::{Help, Wait, WaitKind};
+use crate::access::replacement::Replacement;
 use crate::base::ids::{NodeName, PlanId};
 use crate::base::text::few;
 use crate::fleet::ca_replacement::Phase;
@@ -398,6 +399,16 @@ pub fn replacing_ca(phase: Phase, behind: &[&NodeName]) -> Wait {
 pub fn held(detail: &str) -> Wait {
     let wait = Wait::new(WaitKind::Offer, "held", None, detail);
     wait.help("to end that", "aegis-updates cluster release-hold")
+}
+
+pub fn replacement(
+    Replacement {
+        old, new, epoch, ..
+    }: &Replacement,
+) -> Wait {
+    let detail = format!("{new} takes the place of administrator {old} when epoch {epoch} begins");
+    Wait::new(WaitKind::Offer, "admin_replacement", None, detail)
+        .help("to see which epoch this is", "aegis-updates epoch show")
 }
 
 pub fn watched(nodes: &[&str]) -> Wait {

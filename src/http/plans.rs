@@ -16,6 +16,7 @@ use crate::control::rehearsal::{self, Wrong};
 use crate::control::service::{HostView, Unavailable};
 use crate::decision::attention;
 use crate::decision::waiting::{self, Wait};
+use crate::machine::preference;
 use crate::plans::plan::{self, Status};
 
 routes! {
@@ -52,6 +53,7 @@ async fn simulate(call: Call, body: CreatePlan) -> Result<Simulated, Problem> {
     let hosts = call.api.core.hosts().await;
     let health = |(name, host): (NodeName, HostView)| Some((name, host.sample?.healthy));
     let healthy = hosts.into_iter().filter_map(health).collect();
+    let caution = preference::caution(&state, &spec);
     let played = off_runtime(move || {
         let play = |wrong| rehearsal::play(&state, &healthy, &spec, wrong).map(Played::from);
         Wrong::ALL
@@ -60,7 +62,7 @@ async fn simulate(call: Call, body: CreatePlan) -> Result<Simulated, Problem> {
             .collect::<Result<Vec<_>, _>>()
     });
     let played = played.await?;
-    Ok(Simulated { played })
+    Ok(Simulated { played, caution })
 }
 
 /// Newest first; `cursor` is the last id of the page before.

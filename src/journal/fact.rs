@@ -293,6 +293,9 @@ facts! {
     } about () => say!("token {id} created: {grants}");
     TokenRevoked { id: String }
         about () => say!("token {id} revoked");
+    /// Who revoked it was replaced.
+    TokenRestored { id: String }
+        about () => say!("token {id} is good again");
     /// The machine met a state that must not be. Plans are paused.
     Alarm { detail: String }
         about () => say!("ALARM: {detail}");

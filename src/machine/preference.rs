@@ -6,8 +6,9 @@ use std::collections::BTreeSet;
 use super::state::State;
 use crate::base::ids::NodeName;
 use crate::plans::plan::Plan;
+use crate::plans::spec::Spec;
 use crate::plans::strategy::{OnNodeFailure, OnQuorumLoss, Strategy};
-use crate::scopes::RollbackPreference;
+use crate::scopes::{RollbackPreference, Scope};
 
 /// Of the scopes that have one of the nodes which are meant.
 pub fn of(state: &State, is_meant: impl Fn(&NodeName) -> bool) -> Option<RollbackPreference> {
@@ -17,13 +18,29 @@ pub fn of(state: &State, is_meant: impl Fn(&NodeName) -> bool) -> Option<Rollbac
 }
 
 /// `nodes`: all, where there are none. Half of a hard fork is no place to wait for a person, so that always goes back.
-pub fn for_update(
+fn for_update(
     state: &State,
     nodes: Option<&BTreeSet<NodeName>>,
     strategy: &Strategy,
 ) -> Option<RollbackPreference> {
     let is_meant = |name: &NodeName| nodes.is_none_or(|nodes| nodes.contains(name));
     of(state, is_meant).filter(|_| !strategy.hard_fork)
+}
+
+/// What a preview says of it.
+pub fn caution(state: &State, spec: &Spec) -> Option<String> {
+    spec.release.as_ref()?;
+    let preference = for_update(state, spec.nodes.as_ref(), &spec.strategy)?;
+    let says_it = |scope: &&Scope| {
+        let nodes = spec.nodes.as_ref();
+        scope.rollback == Some(preference)
+            && nodes.is_none_or(|nodes| !nodes.is_disjoint(&scope.nodes))
+    };
+    let name = &state.scopes.values().find(says_it)?.name;
+    Some(format!(
+        "scope {name} says, in place of --on-node-failure: {}",
+        preference.told()
+    ))
 }
 
 pub fn is_manual(state: &State, plan: &Plan) -> bool {

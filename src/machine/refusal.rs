@@ -260,9 +260,9 @@ refusals! {
     #[error("`{id}` is no administrator's token, or a good one no more")]
     NoAdmin { id: String } = "no_admin", Unprocessable, Client,
         "`aegis-updates token list` shows who is administrator";
-    #[error("{found} approvers signed that {new} takes the place of {old}, and {needed} must")]
-    TooFewSignatures { old: String, new: String, needed: usize, found: usize } = "too_few_signatures", Forbidden, Client,
-        "each types `aegis-updates admin sign {old} --with {new} --key FILE`; then `admin replace` takes what that prints, with the same `--at-epoch` or none";
+    #[error("{needed} approvers must sign that {new} takes the place of {old}; good signatures: {}", if .by.is_empty() { "none".to_owned() } else { listed(.by) })]
+    TooFewSignatures { old: String, new: String, needed: usize, by: Vec<String> } = "too_few_signatures", Forbidden, Client,
+        "each types `aegis-updates admin sign {old} --with {new} --key FILE`, with the same `--at-epoch` as here if there is one; then `admin replace` takes what that prints";
     #[error("held up by somebody else: {}", listed(.by))]
     HeldByOthers { by: Vec<String> } = "held_by_others", Conflict, Client,
         "ask them, or end it with `aegis-updates cluster release-hold --all`";

@@ -89,11 +89,7 @@ fn leave_quarantined(
         return move_plan(state, context, plan.id, |plan| plan.fail(why));
     }
     if preference::is_manual(state, plan) {
-        return move_plan(state, context, plan.id, |plan| {
-            plan.pause(false)?;
-            plan.detail = Some(why);
-            Ok(())
-        });
+        return pause(state, context, plan.id, why);
     }
     let turn = Turn {
         scope: Scope::All,
@@ -194,6 +190,7 @@ fn react(state: &mut State, context: &mut Context<'_>, plan: &Plan) -> Result<()
         // must not make less of it.
         return Ok(());
     }
+    let why = format!("{name} failed: {detail}");
     let turn = |scope| Turn {
         scope,
         class,
@@ -205,11 +202,12 @@ fn react(state: &mut State, context: &mut Context<'_>, plan: &Plan) -> Result<()
             failed.into_iter().map(|(name, _, _)| name).collect(),
         )),
         OnNodeFailure::Pause if plan.status == Status::InProgress => {
-            return move_plan(state, context, plan.id, |plan| {
-                plan.pause(false)?;
-                plan.detail = Some(format!("{name} failed: {detail}"));
-                Ok(())
-            });
+            return pause(state, context, plan.id, why);
+        }
+        // It said that its canaries are well.
+        OnNodeFailure::Pause if plan.canary == Canary::Waits => {
+            state.plan_mut(plan.id)?.detail = Some(why);
+            return Ok(());
         }
         OnNodeFailure::Pause => return Ok(()),
     };
@@ -221,8 +219,20 @@ fn react(state: &mut State, context: &mut Context<'_>, plan: &Plan) -> Result<()
     if plan.status == Status::RollingBack && !plan.written_since(&turn.scope).is_empty() {
         return Ok(());
     }
-    let why = format!("{name} failed: {detail}");
     turn_by_itself(state, context, plan.id, turn, why)
+}
+
+fn pause(
+    state: &mut State,
+    context: &mut Context<'_>,
+    id: PlanId,
+    why: String,
+) -> Result<(), Refusal> {
+    move_plan(state, context, id, |plan| {
+        plan.pause(false)?;
+        plan.detail = Some(why);
+        Ok(())
+    })
 }
 
 /// Half of a hard fork is no place to wait: its nodes are down, or must not be reached. Whoever pauses or cancels it then,

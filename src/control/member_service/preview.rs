@@ -94,9 +94,7 @@ pub fn foreseen(state: &State, view: &ClusterView, spec: &Spec) -> Preview {
     };
     let strategy = &spec.strategy.clone().completed();
     let mut cautions = cautions(state, view, spec.release.as_ref(), strategy);
-    let preferred = preference::for_update(state, spec.nodes.as_ref(), strategy);
-    let preferred = preferred.filter(|_| spec.release.is_some());
-    cautions.extend(preferred.map(|rollback| format!("by its scope, {}", rollback.told())));
+    cautions.extend(preference::caution(state, spec));
     let nodes = order::forward(state, view, strategy.order, &names);
     let leaders = nodes.iter().any(|node| handoff::is_due(state, view, node));
     let plan = tried.plan.and_then(|id| copy.plans.get(&id));

@@ -242,6 +242,11 @@ impl Stage {
         for digest in digests {
             let version = self.versions.get(&digest);
             let version = version.cloned().unwrap_or_else(|| digest.short());
+            // With a short soak the plan is over before it shows.
+            let version = match self.wrong == Wrong::DiesLater && Some(digest) == self.target {
+                true => format!("{version} (ill)"),
+                false => version,
+            };
             *runs.entry(version).or_default() += 1;
         }
         runs

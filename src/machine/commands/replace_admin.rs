@@ -99,14 +99,25 @@ impl Apply for ReplaceAdmin {
         let tokens = state.tokens.values();
         let others = tokens.filter(|token| line.stands(token) && token.key != goes.key);
         let keys: BTreeSet<&Base64> = others.filter_map(|token| token.key.as_ref()).collect();
-        let (needed, found) = (majority(keys.len()), self.signed_by(state, &keys)?);
-        if found < needed {
+        let (needed, signed) = (majority(keys.len()), self.signed_by(state, &keys)?);
+        if signed.len() < needed {
+            let holder = |key: &Base64| {
+                state
+                    .tokens
+                    .values()
+                    .find(|token| token.key.as_ref() == Some(key))
+            };
+            let by = signed
+                .into_iter()
+                .filter_map(holder)
+                .map(|token| token.id.clone())
+                .collect();
             let (old, new) = (old.clone(), new.clone());
             return Err(Refusal::TooFewSignatures {
                 old,
                 new,
                 needed,
-                found,
+                by,
             });
         }
         state.head.admins_replaced += 1;
@@ -142,23 +153,29 @@ pub fn settle(state: &mut State, context: &mut Context<'_>) {
     } in due
     {
         let line = Line::of(state, &old, wall_ms);
+        let mut undone = Vec::new();
         for token in state.tokens.values_mut() {
-            if line.ids.contains(&token.id) {
+            let id = token.id.clone();
+            if line.ids.contains(&id) {
                 token.revoked = true;
+                undone.extend((id != old).then_some(Fact::TokenRevoked { id }));
             } else if token.revoked && line.did(&token.ended) {
                 (token.revoked, token.ended) = (false, None);
+                undone.push(Fact::TokenRestored { id });
             }
         }
-        let brought = line.ids.into_iter().filter(|id| *id != old);
-        let revoked: Vec<Fact> = brought.map(|id| Fact::TokenRevoked { id }).collect();
         context.facts.push(Fact::AdminReplaced { old, new, epoch });
-        context.facts.extend(revoked);
+        context.facts.extend(undone);
     }
 }
 
 impl ReplaceAdmin {
-    /// By how many of these keys.
-    fn signed_by(&self, state: &State, keys: &BTreeSet<&Base64>) -> Result<usize, Refusal> {
+    /// By which of these keys.
+    fn signed_by<'a>(
+        &self,
+        state: &State,
+        keys: &BTreeSet<&'a Base64>,
+    ) -> Result<Vec<&'a Base64>, Refusal> {
         let cluster = state.head.cluster.as_ref().ok_or(Refusal::NotFormed)?;
         let replaced = state.head.admins_replaced;
         let message = statement(&cluster.id, &self.old, &self.new, replaced, self.at_epoch);
@@ -166,6 +183,6 @@ impl ReplaceAdmin {
             let mut signatures = self.signatures.iter();
             signatures.any(|one| is_by(key.as_bytes(), message.as_bytes(), one.as_bytes()))
         };
-        Ok(keys.iter().filter(signed).count())
+        Ok(keys.iter().filter(signed).copied().collect())
     }
 }

@@ -10,6 +10,7 @@ use crate::base::base64::Base64;
 use crate::base::digest::Digest;
 use crate::base::ids::MemberId;
 use crate::base::limits::OBJECTION_MAX;
+use crate::journal::fact::Fact;
 use crate::machine::apply::apply_membership;
 use crate::machine::commands::{AdvanceEpoch, Command, CreateToken, ReplaceAdmin, RevokeToken};
 use crate::machine::refusal::Refusal;
@@ -92,7 +93,7 @@ fn most_approvers_replace_an_administrator_who_has_no_say_in_it() {
             old: "old".to_owned(),
             new: "new".to_owned(),
             needed: 2,
-            found: 1,
+            by: vec!["anna".to_owned()],
         });
         assert_eq!(refused, expected);
     }
@@ -137,6 +138,8 @@ fn what_she_does_against_it_counts_for_nothing_and_is_undone() {
         Command::AdvanceEpoch(AdvanceEpoch { from }),
     );
     assert_eq!(replace(&mut log, signatures.clone()), Ok(Reply::Done));
+    let id = "ben".to_owned();
+    assert!(log.facts.contains(&Fact::TokenRestored { id }));
     let good = log.state.tokens.values().filter(|token| !token.revoked);
     let good: Vec<&str> = good.map(|token| token.id.as_str()).collect();
     assert_eq!(good, ["anna", "ben", "carl", "new"]);
@@ -145,7 +148,7 @@ fn what_she_does_against_it_counts_for_nothing_and_is_undone() {
     let again = replace(&mut log, signatures);
     assert!(matches!(
         again,
-        Err(Refusal::TooFewSignatures { found: 0, .. })
+        Err(Refusal::TooFewSignatures { by, .. }) if by.is_empty()
     ));
 }
 
@@ -159,7 +162,7 @@ fn a_later_epoch_is_waited_for_whatever_begins_it_and_however_long_that_takes() 
         let refused = replace_at(&mut log, signatures.clone(), other);
         assert!(matches!(
             refused,
-            Err(Refusal::TooFewSignatures { found: 0, .. })
+            Err(Refusal::TooFewSignatures { by, .. }) if by.is_empty()
         ));
     }
     replace_at(&mut log, signatures, at).unwrap();

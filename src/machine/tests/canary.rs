@@ -5,7 +5,7 @@ use crate::base::failure::Class;
 use crate::machine::commands::{Command, FailNode, Purpose, ResumePlan};
 use crate::plans::gates::Gate;
 use crate::plans::plan::{Canary, Status};
-use crate::plans::strategy::Strategy;
+use crate::plans::strategy::{OnNodeFailure, Strategy};
 
 fn waits() -> Log {
     let mut log = Log::rolling(
@@ -32,9 +32,7 @@ fn the_others_follow_when_somebody_says_so_and_it_waits_once() {
     assert_eq!(log.status(), Status::InProgress);
 }
 
-#[test]
-fn one_that_falls_ill_while_it_is_looked_at_goes_back_by_itself() {
-    let mut log = waits();
+fn falls_ill(log: &mut Log) {
     log.node(2).database = healthy(new());
     log.node(2).database.healthy = false;
     let seen_run_ms = Some(log.progress(2).since_run_ms);
@@ -47,6 +45,23 @@ fn one_that_falls_ill_while_it_is_looked_at_goes_back_by_itself() {
         seen_run_ms,
     };
     log.lead(Command::FailNode(failed));
+}
+
+#[test]
+fn one_that_falls_ill_and_may_not_go_back_is_not_called_well() {
+    let mut log = waits();
+    log.plan().strategy.on_node_failure = OnNodeFailure::Pause;
+    falls_ill(&mut log);
+    assert_eq!(
+        log.plan().detail.as_deref(),
+        Some("n2 failed: it answers 503")
+    );
+}
+
+#[test]
+fn one_that_falls_ill_while_it_is_looked_at_goes_back_by_itself() {
+    let mut log = waits();
+    falls_ill(&mut log);
     assert_eq!(log.status(), Status::RollingBack);
 }
 
