@@ -28,7 +28,8 @@ fn window(state: &State, plan: &Plan) -> Result<(), BlockedGate> {
             Status::Pending | Status::Staging | Status::Staged
         )
     };
-    let left = plan.nodes.values().filter(waits).count();
+    // One that is granted anew waits no more, and still needs its time.
+    let left = plan.nodes.values().filter(waits).count().max(1);
     let began = plan.cost.began_run_ms.is_some();
     let needed = plan.strategy.needs(window, left, began).0;
     let begins_in = told(window.begins_in_ms(now));

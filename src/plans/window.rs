@@ -34,7 +34,7 @@ impl Window {
         // Through midnight it belongs to the day on which it began.
         let days = [Some(today), today.checked_sub(1)];
         let ends = days.into_iter().flatten().filter_map(began);
-        let ends = ends.map(|begin| begin + self.length_ms());
+        let ends = ends.map(|begin| begin.saturating_add(self.length_ms()));
         ends.filter(|end| *end > wall_ms)
             .max()
             .map(|end| end - wall_ms)
@@ -60,7 +60,7 @@ impl Window {
     fn begin_ms(&self, day: u64) -> Option<u64> {
         let of_week = usize::try_from((day + FIRST_DAY) % 7).ok()?;
         let is_on = self.days.get(of_week).copied().unwrap_or_default();
-        is_on.then(|| (day * DAY + self.begins) * MINUTE_MS)
+        is_on.then(|| (day * DAY + self.begins).saturating_mul(MINUTE_MS))
     }
 }
 
