@@ -19,6 +19,8 @@ const OWN: &str = ".aegis-updates";
 const COPYING: &str = "copying";
 /// What a newer program wrote. Until the next copy somebody can look there for what is missing.
 const GIVEN_UP: &str = "given-up";
+/// Of a program that serves with newer data by now. It goes with the next copy.
+const OUTDATED: &str = "outdated";
 /// A copy whose files are being moved back.
 const GOING_BACK: &str = "going-back";
 /// A directory, its parent, and as many as an empty one has.
@@ -118,6 +120,17 @@ impl Data {
         let mut copies = fs::read_dir(self.own()).ok()?.filter_map(Result::ok);
         let copy = copies.find(|copy| copy.file_name().to_string_lossy().ends_with(&program));
         copy.map(|copy| copy.path())
+    }
+
+    /// This program has proven itself on the data as they are, as after a downgrade. Its next start must not bring
+    /// those back that it left long ago. Blocking.
+    pub fn retire(&self, program: &Digest) -> Result<(), Error> {
+        let Some(copy) = self.copy_of(program) else {
+            return Ok(());
+        };
+        let outdated = self.own().join(OUTDATED);
+        remove_all(&outdated)?;
+        rename_durably(&copy, &outdated)
     }
 
     /// Its own data, where they are kept; `false`: they are as it left them. Blocking.
@@ -294,6 +307,17 @@ mod tests {
         place.data.put_back(&second).unwrap();
         assert_eq!(place.read("keys").as_deref(), Some("5"));
         assert!(!place.data.is_kept_for(&second));
+    }
+
+    #[tokio::test]
+    async fn a_copy_is_not_put_back_once_its_program_has_served_on_newer_data() {
+        let (place, old) = (Place::new(), Digest::of(b"old"));
+        place.write("keys", "old");
+        place.copy(&old, 1).await;
+        place.write("keys", "new");
+        place.data.retire(&old).unwrap();
+        assert!(!place.data.put_back(&old).unwrap());
+        assert_eq!(place.read("keys").as_deref(), Some("new"));
     }
 
     /// Killed between any two renames, the next start ends with the same.

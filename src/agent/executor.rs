@@ -150,7 +150,10 @@ impl Executor {
             Effect::WaitDrained { timeout } => self.wait_drained(*timeout).await,
             Effect::Undrain => self.undrain().await,
             Effect::Flush { timeout, delegates } => self.flush(*timeout, *delegates).await,
-            Effect::BackUp { digest, timeout } => self.back_up(digest, *timeout).await,
+            Effect::BackUp { digest, timeout } => {
+                self.retire_copy(*digest).await?;
+                self.back_up(digest, *timeout).await
+            }
             Effect::Prepare {
                 digest,
                 from,

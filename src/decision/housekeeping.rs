@@ -248,9 +248,13 @@ fn of_step(strategy: &Strategy, step: Option<Step>) -> (&'static str, Millis, Cl
         Step::Flushing => (deadlines.flush.0, Class::FlushFailed),
         // What is kept and what is laid beside it have that time each.
         Step::BackingUp => (deadlines.backup.0.saturating_mul(2), Class::ApplyFailed),
-        // The wait for the restart permit falls into this step.
+        // The wait for the restart permit falls into this step, and for balancers where a daemon began anew.
         Step::Swapping => (
-            deadlines.backup.0.saturating_add(PERMIT_WAIT.0),
+            deadlines
+                .backup
+                .0
+                .saturating_add(PERMIT_WAIT.0)
+                .saturating_add(deadlines.drain_grace.0),
             Class::ApplyFailed,
         ),
         Step::Restarting => {

@@ -6,7 +6,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use aegis_updates::base::duration::Millis;
-use aegis_updates::base::failure::Class;
 use aegis_updates::plans::progress::Step;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::observer::Observer;
@@ -75,7 +74,6 @@ async fn play(fate: Fate, outage: Outage) {
     let old = Recipe::faulty("1.0.0", &format!("slow-stop={STOP_MS}"));
     let mut cluster = stage::cluster_on(timings, &old).await;
     let observer = stage::observe(&cluster).await;
-    stage::name_all(&cluster).await;
     let principals = principals(&cluster.api).await;
     let mut roll = Roll::begin(&cluster).await;
     let stand = roll.until_second_enters(Step::Restarting).await;
@@ -130,7 +128,9 @@ async fn play(fate: Fate, outage: Outage) {
     assert_eq!(losses.len(), expected, "{losses:?}");
     all_run(&cluster, &observer, release).await;
     if outage == Outage::Longer {
-        stage::is_back_after(&cluster, Class::QuorumLost).await;
+        let path = format!("/plans/{}", roll.plan);
+        let shown = cluster.api.get(&path, PATIENCE).await.unwrap();
+        assert_eq!(shown["plan"]["turned_for"], "quorum_lost");
     }
     starts(&observer, roll.from_ms, &stand, outage);
     asks.judge(lost, restored, &tokens(&cluster).await);

@@ -5,6 +5,7 @@ use super::failures::{of_binary, of_data, of_process};
 use crate::agent::binary::start_lock;
 use crate::agent::files::off_runtime;
 use crate::agent::machine::{DataCopy, Failure, FailureKind, Restore, With};
+use crate::agent::process::Running;
 use crate::base::digest::Digest;
 
 impl Executor {
@@ -42,6 +43,22 @@ impl Executor {
     pub(super) async fn keeps_data_of(&self, program: Digest) -> bool {
         let data = self.places.data.clone();
         off_runtime(move || data.is_some_and(|data| data.is_kept_for(&program))).await
+    }
+
+    /// A program is kept as the good one. If it runs, the data that it runs on are its own.
+    pub(super) async fn retire_copy(&self, good: Digest) -> Result<(), Failure> {
+        let Some(data) = self.places.data.clone() else {
+            return Ok(());
+        };
+        let running = Running::find(&*self.process, &self.digests).await;
+        if running
+            .map_err(of_process)?
+            .is_none_or(|running| running.digest != good)
+        {
+            return Ok(());
+        }
+        let retired = off_runtime(move || data.retire(&good)).await;
+        retired.map_err(|error| of_data(error.into()))
     }
 
     /// Found out while every node still serves.

@@ -2,27 +2,22 @@
 //! down, and once restore the rollback target when that start did not help. At any time: once put the last good binary
 //! back where somebody else installed one that does not serve.
 
-use super::action::{Effect, Source};
-use super::input::{Failure, Gave, HealthProbe};
+use super::input::HealthProbe;
 use super::ledger::{Alone, Owner, Phase, Work};
 use super::turn::{Flow, Turn};
-use crate::base::digest::Digest;
 use crate::base::limits::ISOLATED_AFTER;
 use crate::fleet::intent::Goal;
-use crate::fleet::observation::{Answer, Notice, Report};
+use crate::fleet::observation::Answer;
 use crate::plans::progress::Step;
 use crate::plans::spec::Binary;
-
-/// Parts of restoring, in order: a manager that starts the database at once must find the right file.
-const PREPARED: u8 = 1;
-const SWAPPED: u8 = 2;
-const STOPPED: u8 = 3;
 
 impl Turn<'_> {
     /// `None` when this host is not alone, or has nothing to do that its work does not do anyway.
     pub fn act_alone(&mut self) -> Option<Flow> {
-        if let Some(Alone::Restoring { part, digest }) = self.ledger.alone {
-            return Some(self.restore(part, digest));
+        match self.ledger.alone {
+            Some(Alone::Restoring { part, digest }) => return Some(self.restore(part, digest)),
+            Some(Alone::Undoing { part, digest }) => return Some(self.undo(part, digest)),
+            None | Some(Alone::Started { .. } | Alone::Restored) => {}
         }
         let applied = self.memory.applied.as_ref();
         let watched = applied.is_some_and(|applied| applied.watched);
@@ -65,7 +60,7 @@ impl Turn<'_> {
                 let target = self.rollback_target();
                 missed.then(|| self.begin_restoring(probe, target))
             }
-            None | Some(Alone::Restoring { .. } | Alone::Restored) => None,
+            None | Some(Alone::Restoring { .. } | Alone::Undoing { .. } | Alone::Restored) => None,
         }
     }
 
@@ -77,7 +72,7 @@ impl Turn<'_> {
             .filter(|_| !probe.managed.is_held)?;
         let ours =
             self.ledger.startable().contains(&digest) || self.ledger.known.digest == Some(digest);
-        if !ours {
+        if !ours || self.has_older_data(digest) {
             return None;
         }
         self.ledger.alone = Some(Alone::Started { at_ms: self.now.ms });
@@ -109,106 +104,6 @@ impl Turn<'_> {
         }
         let good = self.ledger.good.clone();
         Some(self.begin_restoring(&probe, good))
-    }
-
-    fn begin_restoring(&mut self, probe: &HealthProbe, target: Option<Binary>) -> Flow {
-        let digest = target.map(|target| target.digest);
-        let helps = digest.filter(|digest| probe.database.installed != Some(*digest));
-        let helps = helps.filter(|digest| !self.costs_writes(*digest));
-        self.ledger.alone = Some(match helps {
-            Some(digest) => Alone::Restoring { part: 0, digest },
-            None => Alone::Restored,
-        });
-        Flow::Again
-    }
-
-    fn restore(&mut self, part: u8, digest: Digest) -> Flow {
-        if part == PREPARED {
-            // It may have healed meanwhile; then there is nothing to restore.
-            let Some(probe) = self.recent_probe() else {
-                return Flow::Wait;
-            };
-            if probe.database.healthy {
-                self.ledger.alone = None;
-                return Flow::Again;
-            }
-        }
-        let deadlines = self.deadlines();
-        let probe = self.memory.probe.as_ref();
-        if part == SWAPPED && probe.is_some_and(|probe| probe.database.healthy) {
-            // It healed too late to stay, and may have clients again.
-            self.set_ready(false);
-            if self.elapsed(self.ledger.unready_ms) < deadlines.drain_grace.0 {
-                return Flow::Wait;
-            }
-        }
-        let act = match part {
-            part if part < PREPARED => {
-                self.ledger.prepared = Some(digest);
-                Effect::Prepare {
-                    digest,
-                    from: Source::Backup,
-                    timeout: deadlines.backup,
-                }
-            }
-            part if part < SWAPPED => {
-                self.ledger.swapped = true;
-                Effect::Swap {
-                    digest,
-                    not_after_ms: None,
-                    locked: false,
-                }
-            }
-            part if part < STOPPED => Effect::Stop {
-                timeout: deadlines.stop,
-                stays_down: false,
-            },
-            _ => self.unplanned_start(digest),
-        };
-        self.run(Owner::Alone, act)
-    }
-
-    pub fn alone_done(&mut self, act: &Effect, result: &Result<Gave, Failure>) {
-        let restoring = match self.ledger.alone {
-            Some(Alone::Restoring { part, digest }) => Some((part, digest)),
-            _ => None,
-        };
-        let did = match (restoring, result) {
-            (Some((part, digest)), Ok(_)) if part < STOPPED => {
-                let part = part.saturating_add(1);
-                self.ledger.alone = Some(Alone::Restoring { part, digest });
-                return;
-            }
-            (Some((_, digest)), Ok(_)) => {
-                format!(
-                    "put {} back, the last binary that served, and started it",
-                    digest.short()
-                )
-            }
-            (None, Ok(_)) => "started what was installed".to_owned(),
-            (Some(_), Err(failure)) => {
-                format!(
-                    "could not put the last good binary back: {}: {}",
-                    act.name(),
-                    failure.detail
-                )
-            }
-            (None, Err(failure)) => {
-                format!("could not start what was installed: {}", failure.detail)
-            }
-        };
-        if restoring.is_some() {
-            self.ledger.alone = Some(Alone::Restored);
-        }
-        // What somebody else changed is told anew where it is no longer as it was told.
-        self.report(Report::Noticed(match self.is_isolated() {
-            true => Notice::ActedIsolated {
-                detail: format!("without quorum this host {did}"),
-            },
-            false => Notice::ExternalChange {
-                detail: format!("somebody installed what does not serve; this host {did}"),
-            },
-        }));
     }
 
     /// Stopped for a hard fork of which this host does not know the end. On the way back only the new release must not be

@@ -57,6 +57,11 @@ impl Turn<'_> {
             self.change(|work| work.ask = None);
             return self.prepare(work, wanted);
         }
+        // A daemon that died on its way here may never have told the balancers, and the database may be up again.
+        let unready_ms = self.elapsed(self.ledger.unready_ms);
+        if !probe.is_down() && unready_ms < work.intent.deadlines.drain_grace.0 {
+            return Flow::Wait;
+        }
         match self.permit(PermitKind::Restart) {
             Permitted::Waiting => Flow::Wait,
             // Nobody has stopped yet: the others give up with it.
@@ -72,15 +77,13 @@ impl Turn<'_> {
         if let Some(flow) = self.probe_again(work) {
             return flow;
         }
-        self.change(|work| work.acted = true);
+        let seen = self.memory.probe.as_ref().map(|probe| &probe.database);
+        let installed = seen.and_then(|seen| seen.installed);
+        let ran = work.ran.or(seen.and_then(|seen| seen.digest)).or(installed);
+        self.change(|work| (work.acted, work.ran) = (true, ran));
         if work.intent.restore.is_some() {
             self.ledger.unrestored = Some(wanted);
         }
-        let installed = self
-            .memory
-            .probe
-            .as_ref()
-            .and_then(|probe| probe.database.installed);
         if installed == Some(wanted) && self.ledger.prepared != Some(wanted) {
             return self.next_part();
         }
@@ -88,7 +91,7 @@ impl Turn<'_> {
         self.run_for_work(Effect::Swap {
             digest: wanted,
             not_after_ms: Some(not_after_ms),
-            locked: work.start_waits(),
+            locked: self.work().is_some_and(Work::start_waits),
         })
     }
 
@@ -241,8 +244,10 @@ impl Work {
         self.intent.hard_fork || self.copies().is_some() || self.intent.restore.is_some()
     }
 
+    /// Never in the name of the release itself: its next start would take the copy for its own, and put it back.
     pub fn copies(&self) -> Option<DataCopy> {
         let Goal::Update {
+            target,
             rollback_target,
             back_up_data: true,
             ..
@@ -250,8 +255,9 @@ impl Work {
         else {
             return None;
         };
+        let mut owners = [rollback_target.digest].into_iter().chain(self.ran);
         Some(DataCopy {
-            of: rollback_target.digest,
+            of: owners.find(|owner| *owner != target.digest)?,
             plan: self.intent.plan,
             timeout: self.intent.deadlines.backup,
         })

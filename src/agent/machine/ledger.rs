@@ -83,6 +83,9 @@ pub struct Work {
     pub failure: Option<Failure>,
     /// The process the restart must replace.
     pub replaces: Option<Process>,
+    /// The program that had the data when the work first crossed the boundary.
+    #[serde(default)]
+    pub ran: Option<Digest>,
     /// What peers said while the database was down; their `last_seen` must grow from here.
     pub marks: Option<BTreeMap<String, Option<u64>>>,
     pub rejoin: Option<Rejoin>,
@@ -148,6 +151,8 @@ pub enum Alone {
     Started { at_ms: u64 },
     /// The rollback target is being put in place; `part` of it is done.
     Restoring { part: u8, digest: Digest },
+    /// It healed after the swap: the file that runs is put in place again.
+    Undoing { part: u8, digest: Digest },
     /// Nothing more is done alone.
     Restored,
 }

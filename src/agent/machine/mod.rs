@@ -32,6 +32,7 @@ mod proof;
 mod putting_back;
 
 mod alone;
+mod restoring;
 
 pub use action::{Action, DataCopy, Effect, Restore, Source, With};
 pub use input::{

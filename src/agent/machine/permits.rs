@@ -67,7 +67,10 @@ impl Turn<'_> {
             return;
         };
         let busy = self.ledger.flight.is_some()
-            || matches!(self.ledger.alone, Some(Alone::Restoring { .. }));
+            || matches!(
+                self.ledger.alone,
+                Some(Alone::Restoring { .. } | Alone::Undoing { .. })
+            );
         if busy || !self.may_supersede(&applied) {
             return;
         }
@@ -245,6 +248,7 @@ impl Work {
             tries: 0,
             failure: None,
             replaces: None,
+            ran: None,
             marks: None,
             rejoin: None,
         }

@@ -122,9 +122,22 @@ impl Turn<'_> {
             }
             Phase::Accepted | Phase::PuttingBack(_) => false,
         });
+        // The old program ignored its stop. The next start is the new one's, and nothing may lead back from that.
+        let is_replaced = self.work().is_some_and(|work| match &work.intent.goal {
+            Goal::Update {
+                target,
+                irreversible: true,
+                ..
+            } => {
+                let seen = &probe.database;
+                seen.installed == Some(target.digest) && seen.digest != seen.installed
+            }
+            _ => false,
+        });
         let known = self.ledger.good.as_ref();
         if let Some(binary) = probe.healthy_binary()
             && !on_trial
+            && !is_replaced
             && known != Some(&binary)
         {
             self.ledger

@@ -195,7 +195,7 @@ impl Turn<'_> {
             return None;
         }
         let digest = probe.database.installed?;
-        if !self.ledger.startable().contains(&digest) {
+        if !self.ledger.startable().contains(&digest) || self.has_older_data(digest) {
             return None;
         }
         self.memory.brought_up = Some(self.ledger.newest);

@@ -60,7 +60,13 @@ impl Turn<'_> {
                 ..
             })
         );
-        let is_lost = |copied: Copied| copied.is_outdated && copied.of == target;
-        self.ledger.copied.is_some_and(is_lost) && !is_asked_for
+        self.has_older_data(target) && !is_asked_for
+    }
+
+    /// Starting this program would put data back, and clients have written since. No start that a host makes by itself
+    /// does that: a way back failed at its stop, the node served on for a day, and then its database crashed.
+    pub fn has_older_data(&self, program: Digest) -> bool {
+        let is_lost = |copied: Copied| copied.is_outdated && copied.of == program;
+        self.ledger.copied.is_some_and(is_lost)
     }
 }

@@ -99,7 +99,7 @@ fn a_host_has_its_own_deadline_and_the_time_of_a_reconnection_for_every_step() {
         (of(Some(Step::BackingUp)), 2 * 1_010_000, Class::ApplyFailed),
         (
             of(Some(Step::Swapping)),
-            1_010_000 + PERMIT_WAIT.0,
+            1_010_000 + 1_000_010 + PERMIT_WAIT.0,
             Class::ApplyFailed,
         ),
         (

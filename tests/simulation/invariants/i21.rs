@@ -11,9 +11,10 @@ use aegis_updates::machine::state::{Reply, State};
 use aegis_updates::plans::gates::Gate;
 use aegis_updates::plans::plan::Plan;
 
+use super::orders::Orders;
 use crate::oracle::Step;
 
-pub fn judge(step: &Step<'_>) -> Result<(), String> {
+pub fn judge(step: &Step<'_>, orders: &Orders) -> Result<(), String> {
     match (step.command, step.result) {
         (Command::CreatePlan(_) | Command::ExecutePlan(_), Ok(Reply::Plan { id, .. })) => {
             older(step.after, *id)
@@ -28,7 +29,7 @@ pub fn judge(step: &Step<'_>) -> Result<(), String> {
         (Command::Grant(grant), Ok(_)) => granted(step.after, grant),
         (Command::RollBackPlan(_), Err(Refusal::PastNoReturn { plan })) => {
             let plan = &step.after.plans[plan];
-            match plan.is_irreversible() && plan.nodes.values().any(|node| node.permitted) {
+            match plan.is_irreversible() && orders.crossed.contains(&plan.id) {
                 true => Ok(()),
                 false => Err(format!("{} could go back, and is refused", plan.id)),
             }

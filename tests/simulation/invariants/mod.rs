@@ -38,7 +38,7 @@ pub fn judge(step: &Step<'_>, orders: &mut Orders) -> Option<(&'static str, Stri
         ("I16", i16::judge(step, orders)),
         ("I17", i17::judge(step)),
         ("I19", i19::judge(step)),
-        ("I21", i21::judge(step)),
+        ("I21", i21::judge(step, orders)),
         ("I22", i22::judge(step)),
         ("I23", i23::judge(step, orders)),
         ("permits", permits::judge(step)),

@@ -7,6 +7,7 @@ use aegis_updates::access::principal::Principal;
 use aegis_updates::base::base64::Base64;
 use aegis_updates::base::digest::Digest;
 use aegis_updates::base::ids::{NodeName, PlanId, SnapshotId};
+use aegis_updates::fleet::intent::PermitKind;
 use aegis_updates::machine::commands::{Command, InvalidateCache};
 use aegis_updates::machine::state::Reply;
 use aegis_updates::plans::gates::Gate;
@@ -25,6 +26,8 @@ pub struct Orders {
     pub overridden: BTreeSet<(PlanId, Gate)>,
     /// Plans that have taken a node.
     pub begun: BTreeSet<PlanId>,
+    /// Plans of which a host was permitted to restart its database, even one that has left since.
+    pub crossed: BTreeSet<PlanId>,
     /// Plans whose canaries were all updated once, and those that somebody resumed after that.
     pub shown: BTreeSet<PlanId>,
     pub passed: BTreeSet<PlanId>,
@@ -74,6 +77,12 @@ impl Orders {
         }
         if let Command::Grant(grant) = step.command {
             self.begun.insert(grant.plan);
+        }
+        if let Command::AcceptPermit(accept) = step.command
+            && accept.permit.kind == PermitKind::Restart
+        {
+            let intent = step.after.nodes[&accept.node].intent.as_ref();
+            self.crossed.extend(intent.map(|intent| intent.plan));
         }
         if !step.facts.is_empty() {
             let shown = step.after.live_plans().filter(canaries::are_updated);

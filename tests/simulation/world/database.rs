@@ -16,6 +16,7 @@ impl World {
     pub fn start_database(&mut self, id: MemberId) {
         let now = self.now;
         let at = self.at(id);
+        let form = self.members[at].host.form;
         let Some(process) = self.members[at].host.start(&self.setting.shelf, now) else {
             return;
         };
@@ -29,19 +30,25 @@ impl World {
         let host = &self.members[at].host;
         let judged = i05::judge(digest, self.setting.old, &host.staged, &host.backups);
         self.truth.judged("I5", id, judged);
-        self.started_in_turn(id, digest);
+        self.started_in_turn(id, digest, form);
         if let Some(at) = dies {
             self.at_time(at, Event::DatabaseEnds { member: id, run });
         }
     }
 
     /// Whoever started it: the data were copied or restored before, where that was asked for.
-    fn started_in_turn(&mut self, id: MemberId, digest: Digest) {
+    fn started_in_turn(&mut self, id: MemberId, digest: Digest, form_before: u8) {
         let member = self.member(id);
         let Some(work) = member.agent.disk.work.as_ref().filter(|work| work.acted) else {
             return;
         };
         let (host, intent) = (&member.host, &work.intent);
+        let mut copies = host.copies.iter().map(|copy| copy.of);
+        // A way back that failed leaves the release as the last that served, and another program's data.
+        let mut is_kept = |back: Digest| match back == digest {
+            true => form_before == host.form || copies.any(|of| of != digest),
+            false => copies.any(|of| of == back),
+        };
         let judged = match &intent.goal {
             goal if goal.wants().is_none_or(|wanted| wanted.digest != digest) => Ok(()),
             _ if intent.restore.is_some() => {
@@ -51,12 +58,7 @@ impl World {
                 back_up_data: true,
                 rollback_target,
                 ..
-            } if member.agent.disk.swapped
-                && host
-                    .copies
-                    .iter()
-                    .all(|copy| copy.of != rollback_target.digest) =>
-            {
+            } if member.agent.disk.swapped && !is_kept(rollback_target.digest) => {
                 Err("the release is started on data of which there is no copy".to_owned())
             }
             _ => Ok(()),

@@ -36,7 +36,7 @@ const CHANGES: &[Change] = &[
         "let release = release.filter(|_| plan.status == Status::InProgress && !PLANTED);",
     ),
     // Whoever keeps the database can start a release before its turn.
-    change("start-not-locked", "src/agent/machine/boundary.rs", "locked: work.start_waits(),", "locked: work.start_waits() && !PLANTED,"),
+    change("start-not-locked", "src/agent/machine/boundary.rs", "is_some_and(Work::start_waits),", "is_some_and(Work::start_waits) && !PLANTED,"),
     // A plan begins without the approvals that are asked for.
     change(
         "approvals-ignored",

@@ -263,3 +263,25 @@ fn a_file_that_somebody_installed_and_that_never_serves_gives_way_to_the_last_go
         assert_eq!(rig.acts, Vec::<&str>::new());
     }
 }
+
+#[test]
+fn alone_a_database_that_heals_after_the_swap_is_not_stopped_and_gets_its_file_back() {
+    let mut rig = Rig::new();
+    rig.sick.insert(new().digest);
+    rig.intend(update());
+    assert!(matches!(rig.finish(), Answer::Failed { .. }));
+    rig.acts.clear();
+    (rig.contact, rig.heals_at) = (false, Some("swap"));
+    rig.pass(75_000);
+    assert!(
+        rig.acts
+            .starts_with(&["prepare", "swap", "prepare", "swap"]),
+        "{:?}",
+        rig.acts
+    );
+    assert!(!rig.acts.contains(&"stop"));
+    assert_eq!(
+        (rig.running, rig.installed),
+        (Some(new().digest), new().digest)
+    );
+}

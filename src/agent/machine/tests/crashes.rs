@@ -121,7 +121,11 @@ fn a_reboot_ends_every_lease() {
     rig.now.boot = crate::base::digest::Digest::of(b"another boot");
     rig.applied.open.push(granted.clone());
     rig.crash();
-    rig.pass(500);
+    // Balancers get their time anew.
+    while rig.asked.last() == Some(&granted) {
+        assert!(!rig.acts.contains(&"swap"));
+        rig.pass(250);
+    }
     assert!(!rig.acts.contains(&"swap"));
     assert!(
         rig.asked

@@ -2,7 +2,7 @@
 //! gives up nothing that clients wrote.
 
 use super::rig::{Rig, new, old};
-use crate::agent::machine::With;
+use crate::agent::machine::{Failure, FailureKind, With};
 use crate::base::ids::PlanId;
 use crate::fleet::intent::Goal;
 use crate::fleet::observation::Answer;
@@ -117,4 +117,65 @@ fn alone_a_host_never_goes_back_from_what_is_irreversible() {
         rig.pass(300_000);
         assert_eq!(rig.host.ledger.good, Some(old()));
     }
+}
+
+fn ignores_its_stop(rig: &mut Rig) {
+    let failure = Failure::new(FailureKind::TimedOut, "it ignores SIGTERM");
+    rig.failures.push(("stop", failure));
+    assert!(matches!(rig.finish(), Answer::Failed { .. }));
+    rig.applied.live = false;
+    rig.pass(60_000);
+}
+
+#[test]
+fn a_way_back_that_failed_at_its_stop_is_not_taken_after_a_later_crash() {
+    for contact in [true, false] {
+        let mut rig = Rig::new();
+        rig.intend(update());
+        rig.finish();
+        rig.intend(Goal::Rollback {
+            target: old(),
+            marked: false,
+            keeps_writes: false,
+        });
+        ignores_its_stop(&mut rig);
+        assert!(rig.ready && rig.installed == old().digest);
+        (rig.running, rig.contact) = (None, contact);
+        rig.pass(300_000);
+        assert_eq!(rig.running, None, "{contact}");
+    }
+}
+
+#[test]
+fn no_copy_is_made_in_the_name_of_the_release_itself() {
+    for (had_the_data, copies) in [(new(), vec![]), (old(), vec![old().digest])] {
+        let mut rig = Rig::new();
+        (rig.running, rig.installed) = (None, had_the_data.digest);
+        rig.intend(Goal::Update {
+            target: new(),
+            rollback_target: new(),
+            back_up_data: true,
+            returns: false,
+            irreversible: false,
+        });
+        rig.finish();
+        assert_eq!((rig.starts, rig.data_of), (1, copies));
+    }
+}
+
+#[test]
+fn an_old_program_that_ignored_its_stop_is_no_way_back_from_what_is_irreversible() {
+    let mut rig = Rig::new();
+    rig.intend(Goal::Update {
+        target: new(),
+        rollback_target: old(),
+        back_up_data: false,
+        returns: false,
+        irreversible: true,
+    });
+    ignores_its_stop(&mut rig);
+    rig.sick.insert(new().digest);
+    (rig.running, rig.contact) = (Some(new().digest), false);
+    rig.pass(300_000);
+    assert_eq!(rig.installed, new().digest);
 }

@@ -14,6 +14,7 @@ use aegis_updates::plans::progress;
 use aegis_updates::plans::spec::Binary;
 
 use super::{FIRST, evidence, grant, judged, name, record, world};
+use crate::invariants::orders::Orders;
 use crate::invariants::{i10, i21, members, permits};
 use crate::oracle::{Step, Times};
 use crate::world::World;
@@ -195,7 +196,7 @@ fn i21_a_downgrade_without_permission_and_a_way_back_that_is_refused_or_gone() {
     let world = world();
     let mut state = world.oracle.state.clone();
     let judge = |state: &State, command: &Command, result: &Result<Reply, Refusal>| {
-        i21::judge(&Step {
+        let step = Step {
             now_ms: 0,
             appended_ms: 0,
             actor: &FIRST,
@@ -205,7 +206,8 @@ fn i21_a_downgrade_without_permission_and_a_way_back_that_is_refused_or_gone() {
             result,
             facts: &[],
             times: &Times::default(),
-        })
+        };
+        i21::judge(&step, &Orders::default())
     };
     let id = PlanId(1);
     let execute = Command::ExecutePlan(ExecutePlan {
