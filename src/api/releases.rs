@@ -39,6 +39,15 @@ pub struct Releases {
     pub expires_at: Option<String>,
     /// Why the repository was not reached; null where this is what it says now.
     pub unreachable: Option<String>,
+    /// Sent to a member to be rolled later, the newest first.
+    #[serde(default)]
+    pub uploads: Vec<Upload>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Upload {
+    pub version: String,
+    pub sha256: Digest,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

@@ -16,7 +16,7 @@ use super::sign::{Make, is_program, make};
 use super::{Done, Session, confirm, sent};
 use crate::agent::trust::carried;
 use crate::agent::trust::read::platform;
-use crate::api::releases::{Quarantine, Quarantined, Release, Releases};
+use crate::api::releases::{Quarantine, Quarantined, Release, Releases, Upload};
 use crate::api::{self, Nothing};
 use crate::base::digest::Digest;
 use crate::http::releases::{ImportMetadata, Schedule, TrustRepository};
@@ -148,6 +148,10 @@ async fn list(session: &Session) -> Result<(), Failure> {
     let answer: Releases = session.client.get("/releases").await?;
     let list = &answer.releases;
     output::rows(session.globals.output, &answer, list, RELEASES);
+    for Upload { version, sha256 } in &answer.uploads {
+        let sha256 = sha256.short();
+        note!("uploaded: {version} ({sha256}); `aegis-updates roll {version}` rolls it");
+    }
     if answer.url.is_none() {
         note!("no release repository is trusted: `aegis-updates release trust` names one");
     }

@@ -368,11 +368,11 @@ async function showJournal() {
 
 async function showReleases() {
   if (!$("releases").open) return;
-  const { url, releases } = await ask("GET", "/releases");
+  const { url, releases, uploads } = await ask("GET", "/releases");
   const rows = releases.map((release) => {
     const runs = release.runs_on.length ? `runs on ${few(release.runs_on)}` : release.not_for_us ?? "";
     return [release.version, runs, release.notes ?? ""];
-  });
+  }).concat(uploads.map((upload) => [upload.version, "uploaded", ""]));
   const none = [["-", url ? "the repository has none" : "this cluster trusts no release repository", ""]];
   $("releases").querySelector("tbody").replaceChildren(...(rows.length ? rows : none).map((cells) =>
     element("tr", {}, ...cells.map((text) => element("td", { textContent: text })))));

@@ -12,7 +12,7 @@ use super::parameters::READ;
 use super::route::routes;
 use crate::agent::trust::{self, Listed, Read};
 use crate::api::Done;
-use crate::api::releases::{Release, Releases};
+use crate::api::releases::{Release, Releases, Upload};
 use crate::api::texts::Url;
 use crate::api::when::rfc3339;
 use crate::base::ids::NodeName;
@@ -29,7 +29,7 @@ use crate::releases::repository::{Metadata, Repository};
 const PRODUCT: &str = "aegis-server";
 
 routes! {
-    GET "/releases" Viewer "What the trusted release repository has" list, query(READ);
+    GET "/releases" Viewer "What the trusted release repository has, and what was uploaded" list, query(READ);
     POST "/roots" Admin "Trust a release repository" trust;
     POST "/releases/metadata" Admin "Take the newest metadata of the trusted repository from a copy" import;
     POST "/releases/schedule" Admin "Let new releases be rolled by themselves" schedule;
@@ -69,8 +69,16 @@ pub struct Schedule {
 
 async fn list(call: Call) -> Result<Releases, Problem> {
     let reading = call.read().await?;
+    let uploads = reading.state.uploads.values().rev().map(|upload| Upload {
+        version: upload.release.version.to_string(),
+        sha256: upload.release.sha256,
+    });
+    let uploads = uploads.collect();
     let Some(repository) = reading.state.repositories.get(&()).cloned() else {
-        return Ok(Releases::default());
+        return Ok(Releases {
+            uploads,
+            ..Releases::default()
+        });
     };
     let (read, unreachable) = newest(&call, repository.clone()).await?;
     let repository = Repository {
@@ -93,6 +101,7 @@ async fn list(call: Call) -> Result<Releases, Problem> {
         cohorts: repository.cohorts,
         expires_at: rfc3339(read.expires_wall_ms),
         unreachable,
+        uploads,
     })
 }
 

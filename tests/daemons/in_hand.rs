@@ -26,6 +26,9 @@ async fn a_file_in_hand_is_rolled_without_any_origin() {
     told(&cluster, "n3", &words).await;
 
     told(&cluster, "n2", &["release", "upload", "1.1.0", &file]).await;
+    let listed = typed(&cluster, "n1", &["release", "list"]).await;
+    let listed = String::from_utf8_lossy(&listed.stderr);
+    assert!(listed.contains("uploaded: 1.1.0 ("), "{listed}");
     let roll = [&["--yes", "roll", "1.1.0"], &HASTE[..]].concat();
     let rolled = typed(&cluster, "n3", &roll).await;
     assert!(rolled.status.success(), "{rolled:?}");
