@@ -17,7 +17,7 @@ impl Turn<'_> {
         match self.ledger.alone {
             Some(Alone::Restoring { part, digest }) => return Some(self.restore(part, digest)),
             Some(Alone::Undoing { part, digest }) => return Some(self.undo(part, digest)),
-            None | Some(Alone::Started { .. } | Alone::Restored) => {}
+            None | Some(Alone::Started { .. } | Alone::Healed | Alone::Restored) => {}
         }
         let applied = self.memory.applied.as_ref();
         let watched = applied.is_some_and(|applied| applied.watched);
@@ -54,14 +54,26 @@ impl Turn<'_> {
             }
             None if probe.is_down() => self.start_alone(probe),
             Some(Alone::Started { at_ms }) => {
-                let deadlines = self.deadlines();
-                let patience = deadlines.start.0.saturating_add(deadlines.verify.0);
-                let missed = self.elapsed(at_ms) >= patience;
+                let missed = self.had_time_to_serve(at_ms);
                 let target = self.rollback_target();
                 missed.then(|| self.begin_restoring(probe, target))
             }
+            Some(Alone::Healed) => (probe.is_down() || self.is_ill_for_good()).then(|| {
+                self.ledger.alone = None;
+                Flow::Again
+            }),
             None | Some(Alone::Restoring { .. } | Alone::Undoing { .. } | Alone::Restored) => None,
         }
+    }
+
+    fn had_time_to_serve(&self, since_ms: u64) -> bool {
+        let deadlines = self.deadlines();
+        self.elapsed(since_ms) >= deadlines.start.0.saturating_add(deadlines.verify.0)
+    }
+
+    fn is_ill_for_good(&self) -> bool {
+        let since_ms = self.memory.unhealthy_since_ms;
+        since_ms.is_some_and(|since_ms| self.had_time_to_serve(since_ms))
     }
 
     /// What the install path holds, if it is a binary that a plan verified or that ran here before.
@@ -94,11 +106,8 @@ impl Turn<'_> {
             return None;
         }
         let in_hand = self.work().is_some_and(|work| !work.is_answered());
-        let deadlines = self.deadlines();
-        let patience = deadlines.start.0.saturating_add(deadlines.verify.0);
-        let since_ms = self.memory.unhealthy_since_ms?;
         let tried = self.ledger.alone == Some(Alone::Restored);
-        let waits = in_hand || probe.managed.is_held || self.elapsed(since_ms) < patience;
+        let waits = in_hand || probe.managed.is_held || !self.is_ill_for_good();
         if tried || waits {
             return None;
         }

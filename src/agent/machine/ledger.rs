@@ -153,6 +153,8 @@ pub enum Alone {
     Restoring { part: u8, digest: Digest },
     /// It healed after the swap: the file that runs is put in place again.
     Undoing { part: u8, digest: Digest },
+    /// It healed before it was stopped. A moment of illness does not begin all that again.
+    Healed,
     /// Nothing more is done alone.
     Restored,
 }

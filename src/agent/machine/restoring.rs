@@ -35,7 +35,8 @@ impl Turn<'_> {
             let stays = probe.database.healthy || self.costs_writes(digest);
             if stays {
                 let running = probe.database.digest.filter(|_| part == SWAPPED);
-                self.ledger.alone = running.map(|digest| Alone::Undoing { part: 0, digest });
+                let undoing = running.map(|digest| Alone::Undoing { part: 0, digest });
+                self.ledger.alone = undoing.or(probe.database.healthy.then_some(Alone::Healed));
                 return Flow::Again;
             }
         }
@@ -58,7 +59,7 @@ impl Turn<'_> {
             .as_ref()
             .and_then(|probe| probe.database.installed);
         if part >= SWAPPED || installed == Some(digest) {
-            (self.ledger.alone, self.ledger.swapped) = (None, false);
+            (self.ledger.alone, self.ledger.swapped) = (Some(Alone::Healed), false);
             return Flow::Again;
         }
         let act = self.put_in_place(part, digest, Source::Running);

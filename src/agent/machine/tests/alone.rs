@@ -285,3 +285,26 @@ fn alone_a_database_that_heals_after_the_swap_is_not_stopped_and_gets_its_file_b
         (Some(new().digest), new().digest)
     );
 }
+
+#[test]
+fn alone_a_database_that_is_well_and_ill_by_turns_has_its_file_swapped_once() {
+    let mut rig = Rig::new();
+    rig.sick.insert(new().digest);
+    rig.intend(update());
+    assert!(matches!(rig.finish(), Answer::Failed { .. }));
+    rig.acts.clear();
+    (rig.contact, rig.heals_at) = (false, Some("swap"));
+    rig.pass(75_000);
+    rig.heals_at = None;
+    for _ in 0..5 {
+        rig.sick.insert(new().digest);
+        rig.pass(1_000);
+        rig.sick.clear();
+        rig.pass(1_000);
+    }
+    let swaps = rig.acts.iter().filter(|act| **act == "swap");
+    assert_eq!(swaps.count(), 2, "there and back: {:?}", rig.acts);
+    rig.sick.insert(new().digest);
+    rig.pass(75_000);
+    assert_eq!(rig.running, Some(old().digest), "ill for good");
+}
