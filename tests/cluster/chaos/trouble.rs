@@ -161,7 +161,7 @@ impl Trouble {
         self.world.weather.blow(Rough {
             dropped: upto(&mut self.random, 20),
             delayed: upto(&mut self.random, 30),
-            doubled: upto(&mut self.random, 20),
+            doubled: upto(&mut self.random, 30),
             reordered: upto(&mut self.random, 10),
         });
         self.lasts(500, 3_000).await;

@@ -22,7 +22,7 @@ use tokio::time::Instant;
 use crate::rolls::NAMES;
 use crate::rounds::ground::{Ground, tools};
 use crate::rounds::play::{Played, play_with};
-use crate::rounds::script::{Kind, Random, Script, Whose};
+use crate::rounds::script::{Kind, Random, Script, Trouble, Whose};
 use crate::rounds::{judged_from_file, number};
 use cuts::{CUTS, Cut, one_leader};
 use net::Net;
@@ -61,6 +61,7 @@ fn drawn(number: u64) -> (Cut, Script) {
     let script = Script::of(number);
     let script = Script {
         release: Kind::Sound,
+        trouble: Trouble::CutOff,
         whose: Whose::Leader,
         // All are staged at once.
         passed: match script.step {
