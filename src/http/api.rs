@@ -41,6 +41,7 @@ impl Api {
         Self::of(core, names, Limiter::default())
     }
 
+    #[cfg(any(test, feature = "testing"))]
     pub fn with_limiter(core: Arc<dyn Service>, limiter: Limiter) -> Arc<Self> {
         Self::of(core, Names::Listed(Vec::new()), limiter)
     }
