@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use aegis_updates_raft::member::WriteError;
 use tokio::sync::{mpsc, watch};
-use tokio::task::AbortHandle;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, timeout};
+use tokio_util::sync::CancellationToken;
 
 use super::boot::{self, Boot};
 use super::effects::HostEffects;
@@ -61,7 +61,7 @@ struct Background {
     probed_at: Option<Instant>,
     sampled: Option<(Instant, Urgent)>,
     drained_at: Option<Instant>,
-    act: Option<(u64, AbortHandle)>,
+    act: Option<(u64, CancellationToken)>,
     newest: Option<HealthProbe>,
     ready: bool,
 }
@@ -332,23 +332,27 @@ impl Driver {
     fn start(&self, background: &mut Background, id: u64, act: Effect) {
         tracing::info!(id, act = act.name(), "acting");
         let (effects, news) = (self.effects.clone(), background.news.clone());
-        let early = act.ends_early();
         let name = act.name();
-        let running = tokio::spawn(async move { effects.run(&act).await });
-        let handle = running.abort_handle();
+        let unwanted = CancellationToken::new();
+        background.act = Some((id, unwanted.clone()));
+        let running = tokio::spawn(async move {
+            let run = effects.run(&act, &unwanted);
+            match act.ends_early() {
+                true => unwanted.run_until_cancelled(run).await,
+                false => Some(run.await),
+            }
+        });
         tokio::spawn(async move {
             let result = match running.await {
-                Ok(result) => result,
-                Err(error) if error.is_cancelled() => Err(Failure::new(
-                    FailureKind::Cancelled,
-                    "ended before it was done",
-                )),
-                Err(error) => Err(Failure::new(FailureKind::Lasting, error.to_string())),
+                Ok(Some(result)) => result,
+                Err(error) if error.is_panic() => {
+                    Err(Failure::new(FailureKind::Lasting, error.to_string()))
+                }
+                Ok(None) | Err(_) => Err(Failure::cancelled()),
             };
             tell_outcome(id, name, &result);
             let _ = news.send(News::Input(Input::Done(Done { id, result })));
         });
-        background.act = early.then_some((id, handle));
     }
 }
 
@@ -361,10 +365,9 @@ fn tell_outcome(id: u64, act: &str, result: &Result<Gave, Failure>) {
     }
 }
 
-/// Only acts that may end early have a handle; the others end as they would have.
 fn cancel(background: &mut Background, id: u64) {
-    if let Some((_, handle)) = background.act.take_if(|(running, _)| *running == id) {
-        handle.abort();
+    if let Some((_, unwanted)) = background.act.take_if(|(running, _)| *running == id) {
+        unwanted.cancel();
     }
 }
 

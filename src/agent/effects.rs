@@ -2,6 +2,7 @@
 //! one process has databases that are plain values. Which of it is done, and when, is the machine's.
 
 use futures_util::future::BoxFuture;
+use tokio_util::sync::CancellationToken;
 
 use super::adapter;
 use super::files;
@@ -15,7 +16,12 @@ pub trait HostEffects: Send + Sync + 'static {
     /// The ledger is durable when it returns.
     fn keep(&self, ledger: &Ledger) -> BoxFuture<'_, Result<(), files::Error>>;
 
-    fn run<'a>(&'a self, effect: &'a Effect) -> BoxFuture<'a, Result<Gave, Failure>>;
+    /// `unwanted`: an effect that does not end early still gives up a part of it that only waits, as a download does.
+    fn run<'a>(
+        &'a self,
+        effect: &'a Effect,
+        unwanted: &'a CancellationToken,
+    ) -> BoxFuture<'a, Result<Gave, Failure>>;
 
     fn probe(&self, drained: bool, patience: Millis) -> BoxFuture<'_, HealthProbe>;
 

@@ -22,6 +22,7 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 use super::adapter::{self, Adapter};
 use super::binary::{Digests, Prepared, Reach};
@@ -126,7 +127,7 @@ impl Executor {
         Ok(())
     }
 
-    async fn effect(&self, effect: &Effect) -> Result<Gave, Failure> {
+    async fn effect(&self, effect: &Effect, unwanted: &CancellationToken) -> Result<Gave, Failure> {
         match effect {
             Effect::Stage {
                 target,
@@ -138,7 +139,8 @@ impl Executor {
                 timeout,
             } => {
                 self.could(hooks, *delegates, *back_up_data).await?;
-                self.stage(target, running.as_deref(), url, *timeout).await
+                self.stage(target, running.as_deref(), url, *timeout, unwanted)
+                    .await
             }
             Effect::CheckBackup { digest, restore } => {
                 if let Some(backup) = restore {
@@ -199,8 +201,12 @@ impl HostEffects for Executor {
         Box::pin(off_runtime(move || file.save(&ledger)))
     }
 
-    fn run<'a>(&'a self, effect: &'a Effect) -> BoxFuture<'a, Result<Gave, Failure>> {
-        Box::pin(self.effect(effect))
+    fn run<'a>(
+        &'a self,
+        effect: &'a Effect,
+        unwanted: &'a CancellationToken,
+    ) -> BoxFuture<'a, Result<Gave, Failure>> {
+        Box::pin(self.effect(effect, unwanted))
     }
 
     fn probe(&self, drained: bool, patience: Millis) -> BoxFuture<'_, HealthProbe> {

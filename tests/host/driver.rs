@@ -19,6 +19,7 @@ use aegis_updates::plans::spec::Binary;
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
 
 use crate::log::Log;
 use crate::support::node::PATIENCE;
@@ -156,7 +157,11 @@ impl HostEffects for Model {
         })
     }
 
-    fn run<'a>(&'a self, effect: &'a Effect) -> BoxFuture<'a, Result<Gave, Failure>> {
+    fn run<'a>(
+        &'a self,
+        effect: &'a Effect,
+        _: &'a CancellationToken,
+    ) -> BoxFuture<'a, Result<Gave, Failure>> {
         Box::pin(async move {
             self.inner().is_in_ledger(effect, "before");
             self.inner().effects.push(effect.name());

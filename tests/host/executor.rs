@@ -131,7 +131,8 @@ impl Host {
     }
 
     async fn run(&self, effect: Effect) -> Result<Gave, Failure> {
-        let ended = timeout(PATIENCE, self.executor.run(&effect)).await;
+        let wanted = Default::default();
+        let ended = timeout(PATIENCE, self.executor.run(&effect, &wanted)).await;
         ended.unwrap_or_else(|_| panic!("{} ignores its time", effect.name()))
     }
 }
@@ -162,7 +163,10 @@ async fn the_rename_reads_nothing() {
         from: Source::Staged,
         timeout: Millis::seconds(3_600),
     };
-    host.executor.run(&prepare).await.unwrap();
+    host.executor
+        .run(&prepare, &Default::default())
+        .await
+        .unwrap();
     let (before, begun) = (read(), Instant::now());
     host.swap(digest, boot::now_ms() + 4_000).await.unwrap();
     let look = host.executor.probe(false, SHORT).await;

@@ -3,11 +3,14 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use super::Error;
 use crate::agent::files::{self, at};
 use crate::base::digest::Digest;
+
+/// A download that gets nothing for a minute ends. What it leaves when it is broken off, or its daemon dies, may be large.
+const GIVEN_UP_AFTER: Duration = Duration::from_secs(3_600);
 
 /// Removes from `directory` all binaries but the `kept` newest and those that are `needed`. Gives how many. Blocking.
 pub fn prune(directory: &Path, needed: &BTreeSet<Digest>, kept: usize) -> Result<usize, Error> {
@@ -16,9 +19,13 @@ pub fn prune(directory: &Path, needed: &BTreeSet<Digest>, kept: usize) -> Result
     for entry in entries.map_err(Error::Applying)?.flatten() {
         let name = entry.file_name();
         let digest: Option<Digest> = name.to_str().and_then(|name| name.parse().ok());
+        let modified = entry.metadata().and_then(|metadata| metadata.modified());
+        let age = modified.as_ref().ok().and_then(|at| at.elapsed().ok());
+        if name.to_str().is_some_and(is_half) && age > Some(GIVEN_UP_AFTER) {
+            files::remove_durably(&entry.path()).map_err(Error::Applying)?;
+        }
         // What has another name is being written, or is not ours.
         let Some(digest) = digest else { continue };
-        let modified = entry.metadata().and_then(|metadata| metadata.modified());
         if let (false, Ok(modified)) = (needed.contains(&digest), modified) {
             found.push((modified, entry.path()));
         }
@@ -29,6 +36,13 @@ pub fn prune(directory: &Path, needed: &BTreeSet<Digest>, kept: usize) -> Result
         files::remove_durably(path).map_err(Error::Applying)?;
     }
     Ok(surplus)
+}
+
+fn is_half(name: &str) -> bool {
+    let digest = name
+        .strip_prefix('.')
+        .and_then(|name| name.strip_suffix(".part"));
+    digest.is_some_and(|digest| digest.parse::<Digest>().is_ok())
 }
 
 #[cfg(test)]
@@ -53,5 +67,20 @@ mod tests {
             .collect();
         assert_eq!(left, [0, 11, 12, 13]);
         assert!(path(".x.part").exists());
+    }
+
+    #[test]
+    fn half_a_download_goes_when_nobody_has_written_to_it_for_long() {
+        let directory = tempfile::tempdir().unwrap();
+        let paths = [2 * GIVEN_UP_AFTER, GIVEN_UP_AFTER / 2].map(|age| {
+            let digest = Digest::of(&age.as_secs().to_be_bytes());
+            let path = directory.path().join(format!(".{digest}.part"));
+            let file = fs::File::create(&path).unwrap();
+            let now = file.metadata().unwrap().modified().unwrap();
+            file.set_modified(now - age).unwrap();
+            path
+        });
+        prune(directory.path(), &BTreeSet::new(), 1).unwrap();
+        assert_eq!(paths.map(|path| path.exists()), [false, true]);
     }
 }

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 
 use super::failures::{of_binary, of_process, timed_out};
 use super::{Executor, Places};
@@ -35,15 +36,17 @@ impl Executor {
         running: Option<&str>,
         url: &str,
         timeout: Millis,
+        unwanted: &CancellationToken,
     ) -> Result<Gave, Failure> {
         self.stop_fetching_ahead();
         let fetching = self.fetching();
         let signed = fetching.admitted(target, running).await?;
         let whole = self.whole(url, signed.as_ref()).await;
         let whole = whole.map_err(|why| Failure::new(FailureKind::Lasting, why))?;
-        let fetched = fetching
-            .fetch(url, Wanted::of(target.digest, whole), signed, timeout)
-            .await?;
+        let fetched = fetching.fetch(url, Wanted::of(target.digest, whole), signed, timeout);
+        // It may take half an hour, and leaves nothing that the next would not begin anew.
+        let fetched = unwanted.run_until_cancelled(fetched).await;
+        let fetched = fetched.unwrap_or_else(|| Err(Failure::cancelled()))?;
         let program = match whole {
             Some(_) => self.unpack(fetched.path, target.digest).await?,
             None => fetched.path,

@@ -194,6 +194,10 @@ impl Applied {
 }
 
 impl Failure {
+    pub fn cancelled() -> Self {
+        Self::new(FailureKind::Cancelled, "ended before it was done")
+    }
+
     pub fn new(kind: FailureKind, detail: impl Into<String>) -> Self {
         Self {
             kind,

@@ -19,6 +19,7 @@ use aegis_updates::base::ids::NodeName;
 use aegis_updates::fleet::view::Sample;
 use futures_util::future::BoxFuture;
 use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
 
 use super::fleet::{Fleet, Hosts};
 use super::random::Random;
@@ -55,7 +56,11 @@ impl HostEffects for ModelEffects {
         })
     }
 
-    fn run<'a>(&'a self, act: &'a Effect) -> BoxFuture<'a, Result<Gave, Failure>> {
+    fn run<'a>(
+        &'a self,
+        act: &'a Effect,
+        _: &'a CancellationToken,
+    ) -> BoxFuture<'a, Result<Gave, Failure>> {
         Box::pin(async move {
             let number = self.acts.fetch_add(1, Ordering::Relaxed);
             self.fleet
