@@ -205,23 +205,19 @@ impl Listening {
         let nothing = Known::default();
         let known = known.unwrap_or(&nothing);
         let young = HEALTH_AGE_MAX.as_duration();
+        let last = known.newest.as_ref().map_or(self.since, |(at, _)| *at);
+        let age = Millis(millis(since(last)));
         let heard = match &known.newest {
             None => Heard::Unknown,
-            Some((at, sample)) => {
-                let age = Millis(millis(since(*at)));
-                match age <= HEALTH_AGE_MAX {
-                    true => Heard::Lately {
-                        age,
-                        sample: sample.clone(),
-                    },
-                    false => Heard::Silent { age },
-                }
-            }
+            Some((_, sample)) if age <= HEALTH_AGE_MAX => Heard::Lately {
+                age,
+                sample: sample.clone(),
+            },
+            Some(_) => Heard::Silent { age },
         };
-        let last = known.newest.as_ref().map_or(self.since, |(at, _)| *at);
         Host {
             heard,
-            silent_for: Millis(millis(since(last))),
+            silent_for: age,
             unhealthy_for: known.unhealthy_since.map(|at| Millis(millis(since(at)))),
             probed: known
                 .probed

@@ -54,7 +54,7 @@ fn lost(state: &State, view: &ClusterView) -> Vec<(NodeName, Millis)> {
     let mut lost: Vec<(NodeName, Millis)> = state
         .nodes
         .keys()
-        .filter_map(|name| Some((name.clone(), lost_since(host(name)?)?)))
+        .filter_map(|name| lost_since(host(name)?).map(|since| (name.clone(), since)))
         .collect();
     lost.sort_by(|(a, since_a), (b, since_b)| since_b.cmp(since_a).then_with(|| a.cmp(b)));
     lost

@@ -40,7 +40,7 @@ fn settle_plan(state: &mut State, context: &mut Context<'_>, id: PlanId, host: O
         &leave_quarantined,
         &leave_old_epoch,
         &|state, context, plan| strayed(state, context, plan, host),
-        &react,
+        &|state, context, plan| react(state, context, plan, host),
         &leave_no_half,
         &count_retried_in,
         &put_untouched_back,
@@ -163,7 +163,18 @@ fn runs(state: &State, name: &NodeName) -> Option<Digest> {
 }
 
 /// A node that newly failed turns, pauses or fails the plan.
-fn react(state: &mut State, context: &mut Context<'_>, plan: &Plan) -> Result<(), Refusal> {
+fn react(
+    state: &mut State,
+    context: &mut Context<'_>,
+    plan: &Plan,
+    host: Option<&NodeName>,
+) -> Result<(), Refusal> {
+    let has_failed = |node: &Progress| matches!(node.status, progress::Status::Failed { .. });
+    // Had another failed before this host's entry, the plan would not go forward any more.
+    if plan.goes_forward() && host.is_some_and(|name| !plan.nodes.get(name).is_some_and(has_failed))
+    {
+        return Ok(());
+    }
     let fresh = |name: &NodeName, node: &Progress| match &node.status {
         progress::Status::Failed { class, detail } if !plan.takes_back(name) => {
             Some((*class, detail.clone()))

@@ -35,6 +35,7 @@ const STEPS: [Step; 7] = [
     Step::Rejoining,
     Step::Soaking,
 ];
+const FEW: u64 = 10;
 const NODES: u64 = 1_000;
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -49,17 +50,24 @@ pub struct Roll {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "a measurement: `cargo xtask bench`"]
 async fn nodes() {
-    for nodes in [10, NODES] {
-        // As many nodes in all: one roll of ten is over before the store has once written its tables.
-        let mut roll = Roll::of(nodes, Duration::ZERO).await;
+    let mut few = Roll::of(FEW, Duration::ZERO).await;
+    let mut many = Roll::of(NODES, Duration::ZERO).await;
+    let (mut few_ms, began) = (0.0, cpu_ms());
+    let plan = many.stage().await;
+    // As many nodes in all, since one roll of ten is over before the store has once written its tables; and by turns,
+    // since a machine is not always equally fast.
+    for _ in 0..NODES / FEW {
         let began = cpu_ms();
-        for _ in 0..NODES / nodes {
-            roll.play().await;
+        few.play().await;
+        few_ms += cpu_ms() - began;
+        for _ in 0..FEW {
+            many.next().await;
         }
-        let (bytes, cpu_ms) = (
-            roll.log_bytes / NODES as usize,
-            (cpu_ms() - began) / NODES as f64,
-        );
+    }
+    let many_ms = cpu_ms() - began - few_ms;
+    assert_eq!(many.rig.state().plans[&plan].status, Status::Completed);
+    for (nodes, roll, used_ms) in [(FEW, few, few_ms), (NODES, many, many_ms)] {
+        let (bytes, cpu_ms) = (roll.log_bytes / NODES as usize, used_ms / NODES as f64);
         roll.rig.end().await;
         println!("measure growth: bytes_{nodes}={bytes} cpu_ms_{nodes}={cpu_ms:.2}");
     }
