@@ -16,9 +16,7 @@ use crate::api::Done;
 use crate::api::cache::{Cached, Invalidate, Keep, path};
 use crate::api::cluster::Cluster;
 use crate::api::plans::ShownPlan;
-use crate::api::snapshots::{
-    ProposeSnapshot, Snapshot, SnapshotProposed, SnapshotStatus, Snapshots,
-};
+use crate::api::snapshots::{ProposeSnapshot, ShownSnapshot, Snapshot, SnapshotStatus, Snapshots};
 use crate::base::ids::SnapshotId;
 use crate::client::Client;
 use crate::orchestrator::{connect, control_socket};
@@ -167,7 +165,7 @@ impl MaintenanceService {
             return Err(Error::new("too_many_snapshots", detail));
         }
         let client = self.client()?.because(format!("for {authority}"));
-        let proposed: SnapshotProposed = client.post("/snapshots", &body).await?;
+        let proposed: ShownSnapshot = client.post("/snapshots", &body).await?;
         *self.proposed.lock().unwrap_or_else(PoisonError::into_inner) = Some(proposed.snapshot.id);
         Ok(())
     }

@@ -6,16 +6,20 @@ use std::fmt;
 use std::sync::atomic::AtomicU64;
 
 use prometheus_client::encoding::text::encode;
+use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
+use crate::access::token::Permission;
+use crate::agent::binary::source::{FROM_MEMBER, FROM_ORIGIN, FROM_UPLOAD};
 use crate::base::ids::NodeName;
 use crate::control::service::{Consensus, HostView};
 use crate::decision::waiting::{Wait, WaitKind};
 use crate::fleet::view::Sample;
 use crate::machine::state::State;
 use crate::plans::plan::Plan;
+use crate::plans::progress::{Status, Step};
 
 /// The media type of [`text`].
 pub const KIND: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -47,6 +51,15 @@ impl Sheet {
         self.0.register(name, help, family);
     }
 
+    /// Its name gets `_total`.
+    fn counted(&mut self, name: &str, help: &str, values: impl IntoIterator<Item = (Labels, u64)>) {
+        let family = Family::<Labels, Counter>::default();
+        for (labels, value) in values {
+            family.get_or_create(&labels).inc_by(value);
+        }
+        self.0.register(name, help, family);
+    }
+
     fn one(&mut self, name: &str, help: &str, value: Option<f64>) {
         self.many(name, help, value.map(|value| (Vec::new(), value)));
     }
@@ -58,7 +71,11 @@ pub fn text(state: &State, seen: &Seen) -> Result<String, fmt::Error> {
     if let Some(sample) = &seen.host.sample {
         of_database(&mut sheet, state, &seen.node, sample);
     }
-    of_plans(&mut sheet, state, seen);
+    of_step(&mut sheet, state, &seen.node);
+    of_plans(&mut sheet, state);
+    if seen.leads {
+        of_waits(&mut sheet, state, seen);
+    }
     let mut text = String::new();
     encode(&mut text, &sheet.0)?;
     Ok(text)
@@ -95,13 +112,19 @@ fn of_daemon(sheet: &mut Sheet, state: &State, seen: &Seen) {
         help,
         seen.certificate_until_ms.map(left),
     );
+    // One for a joiner is meant to end within the hour.
     let good = state.tokens.values();
-    let good = good.filter(|token| !token.is_spent() && token.is_valid_at(seen.wall_ms));
+    let good =
+        good.filter(|token| token.grants != Permission::Join && token.is_valid_at(seen.wall_ms));
     let first = good.map(|token| token.expires_wall_ms).min();
     let help = "Until the next token ends";
     sheet.one("token_expiry_seconds", help, first.map(left));
     let help = "Of the cached values that this daemon was asked for, the share that it had";
     sheet.one("cache_hit_ratio", help, Some(seen.cache_hit_ratio));
+    let received = [&FROM_ORIGIN, &FROM_MEMBER, &FROM_UPLOAD]
+        .map(|from| (vec![("source", from.source.to_owned())], from.bytes()));
+    let help = "Of releases and their metadata, what this daemon has received";
+    sheet.counted("artifact_bytes", help, received);
 }
 
 fn of_database(sheet: &mut Sheet, state: &State, node: &NodeName, sample: &Sample) {
@@ -118,6 +141,8 @@ fn of_database(sheet: &mut Sheet, state: &State, node: &NodeName, sample: &Sampl
         "1 while it may be sent requests",
         flag(in_balancer),
     );
+    let help = "1 while a plan keeps clients away from it";
+    one("node_drained", help, flag(sample.drained));
     let drifted = state
         .nodes
         .get(node)
@@ -139,7 +164,25 @@ fn of_database(sheet: &mut Sheet, state: &State, node: &NodeName, sample: &Sampl
     }
 }
 
-fn of_plans(sheet: &mut Sheet, state: &State, seen: &Seen) {
+fn of_step(sheet: &mut Sheet, state: &State, node: &NodeName) {
+    let progress = state
+        .live_plan_of(node)
+        .and_then(|plan| plan.nodes.get(node));
+    let lasted = progress.and_then(|progress| {
+        let step = match progress.status {
+            Status::Staging => Step::Staging,
+            Status::Updating { step } | Status::RollingBack { step } => step?,
+            _ => return None,
+        };
+        let labels = vec![("node", node.to_string()), ("step", step.to_string())];
+        let for_ms = state.run_ms().saturating_sub(progress.since_run_ms);
+        Some((labels, seconds(for_ms)))
+    });
+    let help = "For how long this host's node has been in its present step";
+    sheet.many("step_duration_seconds", help, lasted);
+}
+
+fn of_plans(sheet: &mut Sheet, state: &State) {
     let status = |plan: &Plan| {
         let kind = format!("{:?}", plan.kind).to_lowercase();
         let labels = vec![("kind", kind), ("status", plan.status.name().to_owned())];
@@ -155,31 +198,29 @@ fn of_plans(sheet: &mut Sheet, state: &State, seen: &Seen) {
         .into_iter()
         .map(|(state, count)| (vec![("state", state.to_owned())], count));
     sheet.many("plan_nodes", "How many nodes of that plan are where", nodes);
-    let mut turned = BTreeMap::<&str, f64>::new();
-    for turn in state.plans.values().filter_map(|plan| plan.turn.as_ref()) {
-        *turned.entry(turn.class.code()).or_default() += 1.0;
-    }
-    let turned = turned
-        .into_iter()
-        .map(|(class, count)| (vec![("class", class.to_owned())], count));
-    sheet.many(
-        "plans_taken_back",
-        "Plans that went back, by what made them",
-        turned,
-    );
-    if !seen.leads {
-        return;
-    }
+    let turned = state.head.turned.iter();
+    let turned = turned.map(|(class, count)| (vec![("class", class.clone())], *count));
+    let help = "Plans that went back while they were live, by what made them";
+    sheet.counted("rollback", help, turned);
+}
+
+fn of_waits(sheet: &mut Sheet, state: &State, seen: &Seen) {
+    let shut = seen.waits.iter().filter_map(|wait| {
+        let gate = wait.code.strip_prefix("gate_")?.to_owned();
+        Some((vec![("gate", gate)], waited(state, wait)))
+    });
+    let help = "Gates that are shut, and for how long no node of their plan has moved";
+    sheet.many("gate_blocked_seconds", help, shut);
     let waits = seen.waits.iter().map(|wait| {
         let needs_person = wait.kind == WaitKind::NeedsPerson;
         let labels = vec![
             ("code", wait.code.clone()),
             ("needs_person", needs_person.to_string()),
         ];
-        (labels, seconds(wait.for_ms.unwrap_or_default()))
+        (labels, waited(state, wait))
     });
     sheet.many(
-        "waiting_seconds",
+        "plan_waiting_seconds",
         "What is waited for, and for how long",
         waits,
     );
@@ -189,6 +230,17 @@ fn of_plans(sheet: &mut Sheet, state: &State, seen: &Seen) {
         .filter(|wait| wait.kind == WaitKind::NeedsPerson);
     let help = "How much stays as it is until a person does something";
     sheet.one("needs_person", help, Some(pressing.count() as f64));
+}
+
+/// Of some waits nobody remembers when they began: then since the last move of a node in their plan.
+fn waited(state: &State, wait: &Wait) -> f64 {
+    let stood = || {
+        let is_its = |plan: &&Plan| wait.plan.is_none_or(|id| id == plan.id);
+        let nodes = state.live_plans().find(is_its)?.nodes.values();
+        let moved = nodes.map(|node| node.since_run_ms).max()?;
+        Some(state.run_ms().saturating_sub(moved))
+    };
+    seconds(wait.for_ms.or_else(stood).unwrap_or_default())
 }
 
 fn flag(is: bool) -> f64 {

@@ -85,17 +85,11 @@ impl UpdateOrchestrator {
             ));
         }
         let body = CreatePlan {
-            back_up_data: false,
-            scope: None,
-            kind: Kind::Update,
             version: Some(version.to_owned()),
             binary_url: Some(binary_url.to_owned()),
             sha256: Some(sha256.to_owned()),
-            archive_sha256: None,
             nodes: Some(names),
-            ttl: None,
-            strategy: None,
-            irreversible: false,
+            ..CreatePlan::of(Kind::Update)
         };
         let answer: PlanWritten =
             self.apart(|client| async move { client.post("/plan", &body).await })?;

@@ -22,6 +22,8 @@ mod callers;
 #[path = "daemons/rolls.rs"]
 mod rolls;
 
+#[path = "daemons/corrected.rs"]
+mod corrected;
 #[path = "daemons/cutover/mod.rs"]
 mod cutover;
 #[path = "daemons/data.rs"]

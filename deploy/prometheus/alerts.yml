@@ -55,4 +55,4 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: A token ends within a week
-          description: "`aegis-updates token list` says whose."
+          description: "`aegis-updates token list` says whose, and `aegis-updates token rotate ID` renews it."

@@ -7,6 +7,7 @@ pub mod journal;
 pub mod nodes;
 pub mod plan;
 pub mod plans;
+pub mod policies;
 pub mod problem;
 pub mod records;
 pub mod releases;

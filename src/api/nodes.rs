@@ -8,6 +8,7 @@ use utoipa::ToSchema;
 use crate::base::digest::Digest;
 use crate::base::ids::{MemberId, NodeName, PlanId};
 use crate::control::service::HostView;
+use crate::fleet::label::Label;
 use crate::fleet::node;
 use crate::fleet::view::Remarks;
 use crate::machine::state::State;
@@ -40,6 +41,9 @@ pub struct Node {
     pub node: NodeName,
     pub member: MemberId,
     pub zone: Option<String>,
+    /// Its zone is among them.
+    #[serde(default)]
+    pub labels: Vec<Label>,
     pub address: String,
     pub api: String,
     pub leads: bool,
@@ -96,6 +100,15 @@ pub struct Undrain {
     pub after: Option<String>,
 }
 
+/// Labels that are not named stay.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct LabelNode {
+    pub set: Vec<Label>,
+    /// Keys.
+    pub remove: Vec<NodeName>,
+}
+
 #[derive(Debug, Clone, Copy, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ReleaseSlot {
@@ -122,6 +135,7 @@ impl Node {
             node: node.name.clone(),
             member: node.member,
             zone: node.zone.clone(),
+            labels: node.labels(),
             address: node.address.clone(),
             api: node.api.clone(),
             leads: state.head.term.leader == Some(node.member),

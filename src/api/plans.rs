@@ -15,6 +15,7 @@ use crate::base::ids::{NodeName, PlanId};
 use crate::control::rehearsal;
 use crate::control::service::{self, PreviewNode};
 use crate::decision::waiting::Wait;
+use crate::fleet::label::Label;
 use crate::plans::deadlines::Deadlines;
 use crate::plans::gates::BlockedGate;
 use crate::plans::origins::archive_at;
@@ -52,6 +53,9 @@ pub struct CreatePlan {
     pub nodes: Option<Vec<String>>,
     /// In the place of `nodes`: those of this scope.
     pub scope: Option<NodeName>,
+    /// Of those, or of all, only the nodes that have each of these labels now.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub labels: Vec<Label>,
     /// Of a drain: for how long at most, as in `2h`.
     #[schema(value_type = Option<Lifetime>)]
     pub ttl: Option<String>,
@@ -82,12 +86,37 @@ pub struct Resume {
     pub direction: Option<Direction>,
 }
 
+/// What is not given stays as it is.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct EditPlan {
-    /// What is not given stays as it is.
-    #[schema(value_type = Deadlines)]
-    pub deadlines: Value,
+    #[schema(value_type = Option<Deadlines>)]
+    pub deadlines: Option<Value>,
+    /// Another place of the same file. Hosts that still fetch it begin anew there.
+    #[schema(value_type = Option<Url>)]
+    pub binary_url: Option<String>,
+    /// Of another file, until the plan is executed. Whoever says so is its maker from then on.
+    #[schema(value_type = Option<Digest>)]
+    pub sha256: Option<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Revisions {
+    /// It also grows when the plan is steered.
+    pub revision: u64,
+    /// The newest ten, oldest first; the journal has all.
+    pub edits: Vec<Edit>,
+    pub stale_ms: Option<u64>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Edit {
+    /// That the plan had afterwards.
+    pub revision: u64,
+    pub by: String,
+    pub at: Option<String>,
+    /// As in `verify 2m → 10m`.
+    pub changes: Vec<String>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
@@ -171,6 +200,26 @@ pub struct Preview {
     /// What it rests on; `execute` takes it. Absent until each of its nodes has reported what it runs.
     pub basis: Option<Digest>,
     pub refused: Option<Problem>,
+}
+
+impl CreatePlan {
+    /// For all nodes; nothing more is said.
+    pub const fn of(kind: Kind) -> Self {
+        Self {
+            kind,
+            version: None,
+            binary_url: None,
+            sha256: None,
+            archive_sha256: None,
+            back_up_data: false,
+            irreversible: false,
+            nodes: None,
+            scope: None,
+            labels: Vec::new(),
+            ttl: None,
+            strategy: None,
+        }
+    }
 }
 
 impl Written {

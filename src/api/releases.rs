@@ -7,8 +7,10 @@ use utoipa::ToSchema;
 
 use super::texts::Url;
 use super::when::rfc3339;
+use crate::agent::trust::read::platform;
 use crate::base::digest::Digest;
 use crate::base::ids::NodeName;
+use crate::plans::version;
 use crate::plans::window::Window;
 use crate::policy::Decision;
 use crate::releases::provenance::Provenance;
@@ -42,6 +44,15 @@ pub struct Releases {
     /// Sent to a member to be rolled later, the newest first.
     #[serde(default)]
     pub uploads: Vec<Upload>,
+}
+
+impl Releases {
+    /// For this machine's platform, where there are several.
+    pub fn find(self, asked: &str) -> Option<Release> {
+        let is_it = |release: &Release| version::same(&release.version, asked);
+        let same = self.releases.into_iter().filter(is_it);
+        same.max_by_key(|release| release.platform == platform())
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

@@ -32,6 +32,12 @@ pub struct Scopes {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ShownScope {
+    pub scope: Scope,
+    pub stale_ms: Option<u64>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Scope {
     pub name: NodeName,
     pub kind: ScopeKind,

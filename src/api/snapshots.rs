@@ -53,7 +53,7 @@ pub struct Snapshots {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct SnapshotProposed {
+pub struct ShownSnapshot {
     pub snapshot: Snapshot,
 }
 

@@ -26,9 +26,10 @@ pub struct CreateToken {
     pub key: Option<Base64>,
 }
 
+/// For how long a new secret is good.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub struct CreateJoinToken {
+pub struct Lasting {
     #[schema(value_type = Option<Lifetime>)]
     pub ttl: Option<String>,
 }

@@ -31,6 +31,10 @@ pub const UNREACHABLE_AFTER: Millis = Millis(300_000);
 /// Three tries tell a slow voter from one that cannot take over.
 pub const HANDOFF_TRIES_MAX: u32 = 3;
 pub const PENDING_PLANS_MAX: usize = 5;
+/// That a plan remembers; the journal has all.
+pub const EDITS_KEPT: usize = 10;
+/// Of one node: they stand in its row, which is written at each of its steps.
+pub const LABELS_MAX: usize = 16;
 pub const PENDING_EXPIRY: Millis = Millis::seconds(7 * 86_400);
 /// Members answer within a few milliseconds; whoever writes meanwhile tries again.
 pub const FENCE_MAX: Millis = Millis(10_000);

@@ -11,8 +11,8 @@ use clap::{
 
 use super::exit::HELP;
 use super::{
-    admin, cache, cluster, journal, node, plan, release, roll, scope, snapshot, strategy, token,
-    top,
+    admin, cache, cluster, journal, node, plan, policy, release, roll, scope, snapshot, strategy,
+    token, top,
 };
 use crate::base::duration::Millis;
 use crate::control::service::Consistency;
@@ -132,6 +132,8 @@ pub enum Verb {
     Node(node::Verbs),
     #[command(flatten)]
     Release(release::Verbs),
+    #[command(flatten)]
+    Policy(policy::Verbs),
     #[command(flatten)]
     Snapshot(snapshot::Verbs),
     #[command(flatten)]

@@ -3,12 +3,14 @@
 use clap::Subcommand;
 
 use super::exit::Exit;
+use super::journal::follow_family;
 use super::output::{self, Column, columns};
 use super::say::note;
 use super::{Done, Session};
 use crate::api;
 use crate::api::cache::{Cached, Invalidate, Keep, path};
 use crate::base::base64::Base64;
+use crate::journal::family::Family;
 
 #[derive(Debug, Subcommand)]
 pub enum Verbs {
@@ -46,6 +48,8 @@ pub enum CacheVerb {
         #[arg(long)]
         epoch: u64,
     },
+    /// Every invalidation from now on, as it happens
+    Follow,
 }
 
 const CACHED: &[Column<Cached>] = columns![Cached:
@@ -84,6 +88,7 @@ pub async fn run(session: &Session, Verbs::Cache(verb): Verbs) -> Done {
             }
             note!("yes: {key} is served from epoch {floor} on");
         }
+        CacheVerb::Follow => return follow_family(session, Family::CacheInvalidated).await,
         CacheVerb::Invalidate { keys, epoch, .. } => {
             let body = Invalidate { keys, epoch };
             let api::Done { changed } = client.post("/cache/invalidations", &body).await?;

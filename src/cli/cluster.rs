@@ -15,7 +15,7 @@ use super::{Done, Session, confirm};
 use crate::api::cluster::{
     Cluster, Finalize, Finalized, Member, Members, Moved, OwnCa, Replace, ReplaceCa, Set, Transfer,
 };
-use crate::api::tokens::CreateJoinToken;
+use crate::api::tokens::Lasting;
 use crate::api::{self, Nothing};
 use crate::base::duration::Millis;
 use crate::base::version::Supported;
@@ -219,7 +219,7 @@ pub async fn run(session: &Session, Verbs::Cluster(verb): Verbs) -> Done {
         }
         ClusterVerb::JoinToken { ttl } => {
             let ttl = ttl.map(|ttl| ttl.to_string());
-            let body = CreateJoinToken { ttl };
+            let body = Lasting { ttl };
             let made = client.post("/cluster/join-tokens", &body).await?;
             super::token::print_secret(session, &made);
         }

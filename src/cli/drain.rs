@@ -95,17 +95,10 @@ async fn is_drained(session: &Session, node: &str) -> Result<bool, Failure> {
 /// As the API takes it.
 pub fn asked(node: &str, lasts: Millis, strategy: Value) -> CreatePlan {
     CreatePlan {
-        kind: Kind::Drain,
-        version: None,
-        binary_url: None,
-        sha256: None,
-        archive_sha256: None,
-        back_up_data: false,
         nodes: Some(vec![node.to_owned()]),
-        scope: None,
         ttl: Some(lasts.to_string()),
         strategy: Some(strategy),
-        irreversible: false,
+        ..CreatePlan::of(Kind::Drain)
     }
 }
 

@@ -82,7 +82,7 @@ pub struct List {
     all: bool,
 }
 
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 pub struct About {
     /// Only of this plan
     #[arg(long)]
@@ -167,11 +167,37 @@ async fn page(session: &Session, words: Words, after: Option<Place>) -> Result<J
     session.client.ask(&path).await
 }
 
+/// All that is kept of a plan, newest first.
+pub(super) async fn of_plan(session: &Session, plan: PlanId) -> Result<Journal, Error> {
+    let words = [
+        ("plan", plan.to_string()),
+        ("order", "newest".to_owned()),
+        ("limit", PAGE.to_string()),
+    ];
+    let mut whole = page(session, words.to_vec(), None).await?;
+    let is_first = |record: &Record| record.fact.name == "plan_created";
+    while whole.next_cursor.is_some() && !whole.records.last().is_some_and(is_first) {
+        let older = page(session, words.to_vec(), whole.next_cursor).await?;
+        whole.records.extend(older.records);
+        whole.next_cursor = older.next_cursor;
+    }
+    whole.next_cursor = None;
+    Ok(whole)
+}
+
 /// Where the journal ends now.
 pub(super) async fn newest(session: &Session) -> Result<Option<Place>, Error> {
     let newest = [("order", "newest"), ("limit", "1")];
     let newest = newest.map(|(name, value)| (name, value.to_owned()));
     Ok(page(session, newest.into(), None).await?.seen)
+}
+
+pub(super) async fn follow_family(session: &Session, family: Family) -> Done {
+    let about = About {
+        family: Some(family),
+        ..About::default()
+    };
+    follow(session, &about).await
 }
 
 /// Until it is interrupted, or nobody reads it any more: members that are lost come back.

@@ -7,6 +7,7 @@ mod archive;
 mod args;
 pub mod exit;
 
+mod chosen;
 mod confirm;
 mod drain;
 mod endpoint;
@@ -21,10 +22,12 @@ mod admin;
 mod cache;
 mod can_stop;
 mod cluster;
+mod edit;
 mod hold;
 mod journal;
 mod node;
 mod plan;
+mod policy;
 mod preview;
 pub mod records;
 mod release;
@@ -88,6 +91,7 @@ async fn dispatch(session: &Session, verb: Verb) -> Done {
         Verb::Token(verbs) => token::run(session, verbs).await,
         Verb::Journal(verbs) => journal::run(session, verbs).await,
         Verb::Release(verbs) => release::run(session, verbs).await,
+        Verb::Policy(verbs) => policy::run(session, verbs).await,
         Verb::Cache(verbs) => cache::run(session, verbs).await,
         Verb::Admin(verbs) => admin::run(session, verbs).await,
         Verb::Scope(verbs) => scope::run(session, verbs).await,

@@ -10,7 +10,7 @@ use super::exit::{Exit, Failure};
 use super::output::{self, Column, columns, size};
 use super::say::note;
 use super::{Done, Session, confirm, plan, watch};
-use crate::api::nodes::{DatabaseLog, Node, Nodes, ReleaseSlot, ShownNode};
+use crate::api::nodes::{DatabaseLog, LabelNode, Node, Nodes, ReleaseSlot, ShownNode};
 use crate::api::plan::{Direction, PlanStatus};
 use crate::api::plans::{PlanWritten, Written};
 use crate::api::{self, Nothing};
@@ -28,6 +28,12 @@ pub enum NodeVerb {
     List,
     /// All that is known of one node
     Show { node: String },
+    /// Say what a node is, for `roll --labels`; without LABELS: show them, of every node where none is named
+    Label {
+        node: Option<String>,
+        /// role=replica sets one, role- takes it away
+        labels: Vec<String>,
+    },
     /// The last lines of its database's log
     Logs {
         node: String,
@@ -76,7 +82,7 @@ pub enum NodeVerb {
 }
 
 const NODE: &[Column<Node>] = columns![Node:
-    "node" node, "member" member, "zone" zone, "address" address, "api" api, "version" version,
+    "node" node, "member" member, "zone" zone, "labels" labels, "address" address, "api" api, "version" version,
     "digest" digest, "installed" installed, "healthy" healthy, "ready" ready, "drained" drained,
     "leads" leads, "voter" voter, "reachable" reachable, "last heard, ms ago" age_ms,
     "in hand" in_hand, "of plan" in_hand_of, "doing" doing, "step" step,
@@ -102,6 +108,7 @@ pub async fn run(session: &Session, Verbs::Node(verb): Verbs) -> Done {
             output::fields(format, &answer, &answer.node, NODE);
             output::note_age(answer.stale_ms);
         }
+        NodeVerb::Label { node, labels } => label(session, node, &labels).await?,
         NodeVerb::Logs { node, lines } => logs(session, &node, lines).await?,
         NodeVerb::Retry { node, plan } => return retry(session, &node, plan).await,
         NodeVerb::Skip { node, plan } => return skip(session, &node, plan).await,
@@ -146,6 +153,33 @@ pub async fn run(session: &Session, Verbs::Node(verb): Verbs) -> Done {
         }
     }
     Ok(Exit::Reached)
+}
+
+async fn label(session: &Session, node: Option<String>, words: &[String]) -> Result<(), Failure> {
+    const LABELS: &[Column<Node>] = columns![Node: "NODE" node, "LABELS" labels,];
+    let mut body = LabelNode::default();
+    for word in words {
+        match word.strip_suffix('-').and_then(|key| key.parse().ok()) {
+            Some(key) => body.remove.push(key),
+            None => body.set.push(
+                word.parse()
+                    .map_err(|why| Failure::usage(format!("`{word}`: {why}")))?,
+            ),
+        }
+    }
+    let (client, format) = (&session.client, session.globals.output);
+    let Some(node) = node else {
+        let answer: Nodes = client.get("/nodes").await?;
+        output::rows(format, &answer, &answer.nodes, LABELS);
+        return Ok(());
+    };
+    if !words.is_empty() {
+        let path = format!("/nodes/{node}/labels");
+        client.post::<api::Done>(&path, &body).await?;
+    }
+    let answer: ShownNode = client.get(&format!("/nodes/{node}")).await?;
+    output::rows(format, &answer, std::slice::from_ref(&answer.node), LABELS);
+    Ok(())
 }
 
 async fn logs(session: &Session, node: &str, lines: usize) -> Result<(), Failure> {

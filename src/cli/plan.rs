@@ -4,19 +4,18 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
-use serde_json::{Map, Value};
 
 use super::args::Format;
+use super::edit::{self, EditArgs};
 use super::exit::{Exit, Failure};
 use super::output::{self, Column, columns};
 use super::preview::preview;
 use super::roll::Release;
-use super::strategy::{DeadlineArgs, given};
 use super::{Done, Session, approval, confirm, roll, rollback, status, watch};
 use crate::api::Nothing;
 use crate::api::cluster::Cluster;
 use crate::api::plan::{Direction, NodeStatus, Plan, PlanNode, PlanStatus};
-use crate::api::plans::{EditPlan, Execute, PlanWritten, Plans, Resume, ShownPlan, Written};
+use crate::api::plans::{Execute, PlanWritten, Plans, Resume, ShownPlan, Written};
 use crate::base::digest::Digest;
 use crate::base::ids::PlanId;
 
@@ -74,14 +73,11 @@ pub enum PlanVerb {
         /// The live one where absent
         plan: Option<String>,
     },
-    /// Give the nodes of a plan more time, or less; the one in hand too
+    /// Correct where a plan's release comes from, or give its nodes more time, also the one in hand
     #[command(mut_args(|flag| flag.hide(false)))]
-    Edit {
-        /// The live one where absent
-        plan: Option<String>,
-        #[command(flatten)]
-        deadlines: DeadlineArgs,
-    },
+    Edit(Box<EditArgs>),
+    /// What was edited in a plan since it was made, or in what two plans differ
+    Diff { plan: String, other: Option<String> },
     /// Have a plan go on although a gate is shut, one of: outsiders, previous_wave, window, snapshot. Needs --reason
     Override {
         plan: String,
@@ -185,7 +181,11 @@ pub async fn run(session: &Session, Verbs::Plan(verb): Verbs) -> Done {
         PlanVerb::Pause { plan } => {
             act(session, &meant(session, plan).await?, "pause", &Nothing {}).await
         }
-        PlanVerb::Edit { plan, deadlines } => edit(session, plan, given(&deadlines)).await,
+        PlanVerb::Edit(args) => edit::edit(session, *args).await,
+        PlanVerb::Diff { plan, other } => match other {
+            Some(other) => edit::compare(session, [&plan, &other]).await,
+            None => edit::edits(session, &plan).await,
+        },
         PlanVerb::Override {
             plan,
             gate,
@@ -228,15 +228,6 @@ async fn execute(session: &Session, args: ExecuteArgs) -> Done {
     }
     print_written(session, &answer);
     Ok(Exit::Reached)
-}
-
-async fn edit(session: &Session, plan: Option<String>, deadlines: Value) -> Done {
-    if deadlines.as_object().is_none_or(Map::is_empty) {
-        let what = "say what is to change, as in `--verify-deadline 10m`; --help has them all";
-        return Err(Failure::usage(what));
-    }
-    let plan = meant(session, plan).await?;
-    act(session, &plan, "edit", &EditPlan { deadlines }).await
 }
 
 async fn pass(session: &Session, plan: &str, gate: &str, withdraw: bool) -> Done {
@@ -310,14 +301,17 @@ pub async fn resume(
     watch::act(session, &path, &body, asked).await
 }
 
-/// Whoever reads it wants to know where the cluster stands now; a program gets the plan.
 pub async fn act(session: &Session, plan: &str, verb: &str, body: &impl Serialize) -> Done {
     let path = format!("/plans/{plan}/{verb}");
-    let answer = session.client.post(&path, body).await?;
+    afterwards(session, &session.client.post(&path, body).await?).await
+}
+
+/// Whoever reads it wants to know where the cluster stands now; a program gets the plan.
+pub async fn afterwards(session: &Session, answer: &PlanWritten) -> Done {
     if session.globals.output == Format::Table {
         return status::status(session).await;
     }
-    print_written(session, &answer);
+    print_written(session, answer);
     Ok(Exit::Reached)
 }
 

@@ -2,7 +2,6 @@
 
 mod one;
 
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use clap::Subcommand;
@@ -19,7 +18,7 @@ use crate::agent::trust::read::platform;
 use crate::api::releases::{Quarantine, Quarantined, Release, Releases, Upload};
 use crate::api::{self, Nothing};
 use crate::base::digest::Digest;
-use crate::http::releases::{ImportMetadata, Schedule, TrustRepository};
+use crate::http::releases::{ImportMetadata, TrustRepository};
 use crate::journal::words::scheduled;
 
 #[derive(Debug, Subcommand)]
@@ -64,14 +63,6 @@ pub enum ReleaseVerb {
     },
     /// Send a program or an archive to the cluster now, to roll it later
     Upload { version: String, file: PathBuf },
-    /// Let the newest release be rolled by itself, and a revoked one taken back, while every node is well
-    Schedule {
-        /// Days and hours in UTC, as in `sat,sun 02:00-04:00`; `daily 00:00-00:00` is always; or `never`
-        window: String,
-        /// Also releases that are signed for clusters of this cohort; several times for several
-        #[arg(long)]
-        cohort: Vec<String>,
-    },
     /// Roll it no more, here; without VERSION: show what is not rolled, and why
     Quarantine {
         /// Or its SHA-256
@@ -118,7 +109,6 @@ pub async fn run(session: &Session, Verbs::Release(verb): Verbs) -> Done {
             note!("trusted; `aegis-updates release list` shows what it has");
         }
         ReleaseVerb::List => list(session).await?,
-        ReleaseVerb::Schedule { window, cohort } => schedule(session, &window, cohort).await?,
         ReleaseVerb::Quarantine { version: None } => {
             let answer: Quarantine = client.get("/quarantine").await?;
             let list = &answer.releases;
@@ -178,29 +168,6 @@ async fn upload(session: &Session, version: &str, file: PathBuf) -> Result<(), F
     }
     note!("{version} lies in the cluster until other releases take its room; to roll it:");
     data(&format!("aegis-updates roll {version}"));
-    Ok(())
-}
-
-async fn schedule(session: &Session, window: &str, cohort: Vec<String>) -> Result<(), Failure> {
-    let client = &session.client;
-    let window = match window {
-        "never" => None,
-        window => Some(window.parse().map_err(Failure::usage)?),
-    };
-    let cohorts = cohort.into_iter().collect();
-    let body = Schedule { window, cohorts };
-    if !body.cohorts.is_empty() {
-        let known: Releases = client.get("/releases").await?;
-        let releases = known.releases.into_iter();
-        let signed_for: BTreeSet<String> = releases.filter_map(|release| release.cohort).collect();
-        for cohort in body.cohorts.difference(&signed_for) {
-            note!("careful: no release is signed for {cohort:?} yet");
-        }
-    }
-    client
-        .post::<api::Done>("/releases/schedule", &body)
-        .await?;
-    note!("{}", scheduled(body.window.as_ref(), &body.cohorts));
     Ok(())
 }
 

@@ -2,23 +2,19 @@
 
 use clap::Args;
 
+use super::chosen::Chosen;
 use super::roll::{carry_out, pace, problems, with_cautions};
 use super::strategy::{StrategyArgs, given};
 use super::{Done, Session};
 use crate::api::plans::{CreatePlan, Preview};
 use crate::base::duration::told;
-use crate::base::ids::NodeName;
 use crate::base::text::few;
 use crate::plans::spec::Kind;
 
 #[derive(Debug, Args)]
 pub struct RestartArgs {
-    /// Nodes; all where absent
-    #[arg(long, value_delimiter = ',')]
-    nodes: Option<Vec<String>>,
-    /// The nodes of this scope
-    #[arg(long, conflicts_with = "nodes")]
-    scope: Option<NodeName>,
+    #[command(flatten)]
+    chosen: Chosen,
     #[command(flatten)]
     strategy: StrategyArgs,
     /// Do not follow it to its end
@@ -28,17 +24,8 @@ pub struct RestartArgs {
 
 pub async fn restart(session: &Session, args: RestartArgs) -> Done {
     let body = CreatePlan {
-        kind: Kind::Restart,
-        version: None,
-        binary_url: None,
-        sha256: None,
-        archive_sha256: None,
-        back_up_data: false,
-        nodes: args.nodes,
-        scope: args.scope,
-        ttl: None,
         strategy: Some(given(&args.strategy)),
-        irreversible: false,
+        ..args.chosen.plan(Kind::Restart)
     };
     carry_out(session, body, args.detach, previewed).await
 }

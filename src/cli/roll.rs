@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 
 use super::args::Format;
+use super::chosen::Chosen;
 use super::exit::{Exit, Failure};
 use super::output;
 use super::restart::{RestartArgs, restart};
@@ -57,12 +58,8 @@ pub struct Release {
     /// It changes the data for good, and they are not copied: once the first node restarts, nothing goes back
     #[arg(long, conflicts_with = "back_up_data")]
     irreversible: bool,
-    /// Nodes; all where absent
-    #[arg(long, value_delimiter = ',')]
-    nodes: Option<Vec<String>>,
-    /// The nodes of this scope
-    #[arg(long, conflicts_with = "nodes")]
-    scope: Option<NodeName>,
+    #[command(flatten)]
+    chosen: Chosen,
     #[command(flatten)]
     strategy: ReleaseStrategyArgs,
 }
@@ -90,17 +87,14 @@ impl Release {
             None => (self.url, self.sha256, None),
         };
         Ok(CreatePlan {
-            kind: Kind::Update,
             version: Some(self.version),
             binary_url: url,
             sha256,
             archive_sha256,
             back_up_data: self.back_up_data,
             irreversible: self.irreversible,
-            nodes: self.nodes,
-            scope: self.scope,
-            ttl: None,
             strategy: Some(given(&self.strategy)),
+            ..self.chosen.plan(Kind::Update)
         })
     }
 }
@@ -119,6 +113,12 @@ async fn roll(session: &Session, args: RollArgs) -> Done {
         make_way(session, None, &body).await?;
     }
     update(session, body, args.detach).await
+}
+
+/// `roll --scope`.
+pub(super) async fn of_scope(session: &Session, scope: NodeName, mut args: RollArgs) -> Done {
+    args.release.chosen.scope = Some(scope);
+    roll(session, args).await
 }
 
 /// `roll --instead`, of this plan.
@@ -140,18 +140,15 @@ pub(super) async fn go_on(session: &Session, id: &str) -> Done {
         .asked_nodes
         .map(|names| names.iter().map(ToString::to_string).collect());
     let body = CreatePlan {
-        kind: Kind::Update,
         version: plan.version,
         // A query is not shown; the cluster finds the whole URL by the version.
         binary_url: plan.binary_url.filter(|url| !url.contains('?')),
         sha256: plan.sha256.map(|sha256| sha256.to_string()),
-        archive_sha256: None,
         back_up_data: plan.back_up_data,
         irreversible: plan.point_of_no_return.is_some(),
         nodes,
-        scope: None,
-        ttl: None,
         strategy: Some(given(&plan.strategy)),
+        ..CreatePlan::of(Kind::Update)
     };
     update(session, body, false).await
 }
@@ -228,8 +225,15 @@ pub(super) async fn carry_out(
         basis: preview.basis,
     };
     let begun = begin(session, &execute, detach).await;
-    if let Ok(false) = begun {
-        return Ok(Exit::NeedsOperator);
+    match &begun {
+        Ok(false) => return Ok(Exit::NeedsOperator),
+        // It is a colleague's work, too, by now.
+        Err(Failure::Client(Error::Refused(refused))) if refused.is_outdated() => {
+            note!("{id} was edited meanwhile, and is not begun: `aegis-updates plan diff {id}`");
+            note!("to begin it as it is now: `aegis-updates plan execute {id}`");
+            return Ok(Exit::NeedsOperator);
+        }
+        _ => {}
     }
     if let Err(failure) = begun {
         let path = format!("/plans/{id}/cancel");

@@ -12,9 +12,7 @@ use super::output::{self, Column, columns};
 use super::say::{data, note};
 use super::{Done, Session};
 use crate::api;
-use crate::api::snapshots::{
-    ProposeSnapshot, Snapshot, SnapshotProposed, SnapshotStatus, Snapshots,
-};
+use crate::api::snapshots::{ProposeSnapshot, ShownSnapshot, Snapshot, SnapshotStatus, Snapshots};
 use crate::base::ids::{NodeName, SnapshotId};
 use crate::base::text::few;
 use crate::journal::record::who;
@@ -139,7 +137,7 @@ fn backups(backups: &BTreeMap<NodeName, Option<String>>) -> String {
 
 /// Waits for its end, or until `--timeout`.
 pub(super) async fn take(session: &Session, body: ProposeSnapshot) -> Result<Snapshot, Failure> {
-    let answer: SnapshotProposed = session.client.post("/snapshots", &body).await?;
+    let answer: ShownSnapshot = session.client.post("/snapshots", &body).await?;
     let proposed = answer.snapshot;
     if proposed.status == SnapshotStatus::Waiting {
         let first = if body.databases {

@@ -13,7 +13,7 @@ use super::say::note;
 use super::{Done, Session, confirm};
 use crate::access::principal::Role;
 use crate::api;
-use crate::api::tokens::{CreateToken, Token, TokenMade, Tokens, Whoami};
+use crate::api::tokens::{CreateToken, Lasting, Token, TokenMade, Tokens, Whoami};
 use crate::base::base64::Base64;
 use crate::base::duration::Millis;
 
@@ -43,6 +43,13 @@ pub enum TokenVerb {
     },
     /// Tokens and what each may do; never their secrets
     List,
+    /// Give a token a new secret, printed once; the old one ends at once, and all else stays
+    Rotate {
+        id: String,
+        /// How long it is good from now on, as in 30d; 90d where absent
+        #[arg(long)]
+        ttl: Option<Millis>,
+    },
     /// End a token at once
     Revoke { id: String },
     /// Who the cluster takes you for
@@ -76,6 +83,13 @@ pub async fn run(session: &Session, Verbs::Token(verb): Verbs) -> Done {
             let answer: Tokens = client.get("/tokens").await?;
             output::rows(format, &answer, &answer.tokens, TOKENS);
             output::note_age(answer.stale_ms);
+        }
+        TokenVerb::Rotate { id, ttl } => {
+            let question = format!("Whoever uses {id} needs the new secret at once. Go on?");
+            confirm::agree(session, &question)?;
+            let ttl = ttl.map(|ttl| ttl.to_string());
+            let path = format!("/tokens/{id}/rotate");
+            print_secret(session, &client.post(&path, &Lasting { ttl }).await?);
         }
         TokenVerb::Revoke { id } => {
             confirm::agree(session, &format!("Revoke token {id}?"))?;

@@ -32,6 +32,11 @@ impl Refused {
         self.body.code == "cluster_not_ready"
     }
 
+    /// The plan has another revision by now.
+    pub fn is_outdated(&self) -> bool {
+        self.body.code == "revision_mismatch"
+    }
+
     pub fn is_under_way(&self) -> bool {
         self.body.code == "being_fetched"
     }

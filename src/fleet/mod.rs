@@ -3,6 +3,7 @@
 
 pub mod ca_replacement;
 pub mod intent;
+pub mod label;
 pub mod node;
 pub mod observation;
 pub mod view;

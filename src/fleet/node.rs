@@ -1,8 +1,11 @@
 //! A database node with the daemon beside it, as the log knows it, and its slot.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use super::intent::{Intent, Permit, PermitKind};
+use super::label::Label;
 use super::observation::{Answer, Database};
 use crate::base::digest::Digest;
 use crate::base::ids::{Generation, MemberId, NodeName, PlanId};
@@ -18,6 +21,9 @@ pub struct Node {
     /// Where the member listener answers: `host:port`.
     pub peer: String,
     pub zone: Option<String>,
+    /// By their keys.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<NodeName, NodeName>,
     /// SHA-256 of its member's public key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<Digest>,
@@ -74,6 +80,17 @@ pub struct Answered {
 }
 
 impl Node {
+    /// The zone of its configuration is one, unless somebody labelled it with another.
+    pub fn labels(&self) -> Vec<Label> {
+        let mut labels = self.labels.clone();
+        let zone = self.zone.as_ref().and_then(|zone| zone.parse().ok());
+        if let Some((key, zone)) = "zone".parse().ok().zip(zone) {
+            labels.entry(key).or_insert(zone);
+        }
+        let label = |(key, value)| Label { key, value };
+        labels.into_iter().map(label).collect()
+    }
+
     /// The permit of the newest generation, if it was accepted and is not answered.
     pub fn permitted(&self, kind: PermitKind) -> Option<&Permit> {
         self.open

@@ -211,12 +211,12 @@ pub fn release_version(text: &str) -> Result<Version, Problem> {
     })
 }
 
-fn sha256(text: &str) -> Result<Digest, Problem> {
+pub fn sha256(text: &str) -> Result<Digest, Problem> {
     Digest::pasted(text)
         .map_err(|_| Kind::MalformedSha256.problem(format!("`{}` is not a SHA-256", clipped(text))))
 }
 
-fn url(text: &str) -> Result<String, Problem> {
+pub fn url(text: &str) -> Result<String, Problem> {
     let refused = |why: &str| {
         let shown = without_secrets(text);
         Kind::MalformedUrl.problem(format!("`{}` {why}", clipped(&shown)))

@@ -10,6 +10,7 @@ use super::strategy::strategy;
 use crate::api::plans::CreatePlan;
 use crate::base::duration::Millis;
 use crate::base::ids::NodeName;
+use crate::base::text::few;
 use crate::machine::no_return;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::State;
@@ -43,6 +44,7 @@ pub async fn asked(call: &Call, body: CreatePlan) -> Result<Asked, Problem> {
         }
     };
     let drain = drain(&body)?;
+    let nodes = chosen(call, &body).await?;
     let mut strategy = match body.strategy {
         Some(given) => strategy(call, given).await?,
         None => Strategy::default(),
@@ -55,10 +57,7 @@ pub async fn asked(call: &Call, body: CreatePlan) -> Result<Asked, Problem> {
     let mut spec = Spec {
         drain_ms: drain.map(|drain| drain.0),
         release,
-        nodes: match &body.scope {
-            Some(scope) => Some(nodes_of(&call.read().await?.state, scope)?),
-            None => body.nodes.as_deref().map(named_nodes).transpose()?,
-        },
+        nodes,
         strategy,
     };
     if let Some(release) = &mut spec.release {
@@ -94,6 +93,31 @@ fn brings_nothing(body: &CreatePlan) -> Result<(), Problem> {
         }
         false => Ok(()),
     }
+}
+
+/// `None`: all.
+async fn chosen(call: &Call, body: &CreatePlan) -> Result<Option<BTreeSet<NodeName>>, Problem> {
+    let named = match &body.scope {
+        Some(scope) => Some(nodes_of(&call.read().await?.state, scope)?),
+        None => body.nodes.as_deref().map(named_nodes).transpose()?,
+    };
+    if body.labels.is_empty() {
+        return Ok(named);
+    }
+    let state = call.read().await?.state;
+    let mut labelled = BTreeSet::new();
+    for name in named.unwrap_or_else(|| state.nodes.keys().cloned().collect()) {
+        let has = state.node(&name)?.labels();
+        if body.labels.iter().all(|label| has.contains(label)) {
+            labelled.insert(name);
+        }
+    }
+    if labelled.is_empty() {
+        let labels: Vec<String> = body.labels.iter().map(ToString::to_string).collect();
+        let labels = few(&labels);
+        return Err(Refusal::NoneLabelled { labels }.into());
+    }
+    Ok(Some(labelled))
 }
 
 fn nodes_of(state: &State, scope: &NodeName) -> Result<BTreeSet<NodeName>, Problem> {

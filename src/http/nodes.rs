@@ -8,7 +8,7 @@ use super::parameters::LOG;
 use super::route::routes;
 use super::seed::written;
 use crate::api::Done;
-use crate::api::nodes::{DatabaseLog, Node, Nodes, ReleaseSlot, ShownNode, Undrain};
+use crate::api::nodes::{DatabaseLog, LabelNode, Node, Nodes, ReleaseSlot, ShownNode, Undrain};
 use crate::api::plans::PlanWritten;
 use crate::control::service::{Consistency, WriteError};
 use crate::machine::commands::{self, ArmNode, ClearDrift, UndrainNode};
@@ -19,6 +19,7 @@ routes! {
     GET "/nodes/{node}" Viewer "A host" show;
     GET "/nodes/{node}/logs" Operator "The last lines that its database wrote" logs, query(LOG);
     POST "/nodes/{node}/arm" Operator "Let plans act on an adopted node" arm;
+    POST "/nodes/{node}/labels" Operator "Say what a node is, to choose it by that" label;
     POST "/nodes/{node}/clear" Operator "Accept a drift" clear;
     POST "/nodes/{node}/undrain" Operator "Say anew when a drained node returns" undrain;
     POST "/nodes/{node}/release-slot" Operator "Free the slot of a host that cannot answer" release_slot;
@@ -68,6 +69,12 @@ async fn logs(call: Call) -> Result<DatabaseLog, Problem> {
 async fn arm(call: Call) -> Result<Done, Problem> {
     let node = call.node()?;
     Ok(call.submit(ArmNode { node }).await?.into())
+}
+
+async fn label(call: Call, body: LabelNode) -> Result<Done, Problem> {
+    let (node, LabelNode { set, remove }) = (call.node()?, body);
+    let command = commands::LabelNode { node, set, remove };
+    Ok(call.submit(command).await?.into())
 }
 
 /// The plan that drains it ends when the node is back.

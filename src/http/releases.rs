@@ -18,11 +18,10 @@ use crate::api::when::rfc3339;
 use crate::base::ids::NodeName;
 use crate::control::service::Source;
 use crate::decision::unattended;
-use crate::machine::commands::{self, KeepMetadata, ScheduleRolls, roll_newest};
+use crate::machine::commands::{self, KeepMetadata, roll_newest};
 use crate::machine::refusal::Refusal;
 use crate::machine::state::State;
 use crate::plans::origins::archive_at;
-use crate::plans::window::Window;
 use crate::policy::{Decision, Reason};
 use crate::releases::repository::{Metadata, Repository};
 
@@ -32,7 +31,6 @@ routes! {
     GET "/releases" Viewer "What the trusted release repository has, and what was uploaded" list, query(READ);
     POST "/roots" Admin "Trust a release repository" trust;
     POST "/releases/metadata" Admin "Take the newest metadata of the trusted repository from a copy" import;
-    POST "/releases/schedule" Admin "Let new releases be rolled by themselves" schedule;
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
@@ -57,17 +55,7 @@ pub struct ImportMetadata {
     pub files: BTreeMap<String, String>,
 }
 
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct Schedule {
-    /// Null: only when somebody asks for it.
-    pub window: Option<Window>,
-    /// Also releases that are for clusters of these cohorts only.
-    #[serde(default)]
-    pub cohorts: BTreeSet<String>,
-}
-
-async fn list(call: Call) -> Result<Releases, Problem> {
+pub async fn list(call: Call) -> Result<Releases, Problem> {
     let reading = call.read().await?;
     let uploads = reading.state.uploads.values().rev().map(|upload| Upload {
         version: upload.release.version.to_string(),
@@ -205,11 +193,6 @@ async fn import(call: Call, body: ImportMetadata) -> Result<Done, Problem> {
     Ok(call.submit(KeepMetadata { metadata }).await?.into())
 }
 
-async fn schedule(call: Call, body: Schedule) -> Result<Done, Problem> {
-    let Schedule { window, cohorts } = body;
-    Ok(call.submit(ScheduleRolls { window, cohorts }).await?.into())
-}
-
 /// By the code of the rule that was broken.
 impl From<trust::Error> for Problem {
     fn from(error: trust::Error) -> Self {
@@ -219,8 +202,14 @@ impl From<trust::Error> for Problem {
             Met::Superseded { by, .. } => Kind::ReleaseRefused
                 .problem(what)
                 .help(format!("`aegis-updates roll {by}`")),
-Met::Uncertified { version, .. } => Kind::ReleaseRefused.problem(what).help(format!("`aegis-updates release show {version}`; what a host asks for stands below [origins] in its config.toml")),
-Met::Unread(_) | Met::Builders(_) | Met::Verifiers(_) => Kind::UntrustedRepository.problem(what).help("correct what [origins] names in that host's config.toml"),
+            Met::Uncertified { version, .. } => {
+                let asked = "what a host asks for stands below [origins] in its config.toml";
+                let help = format!("`aegis-updates release show {version}`; {asked}");
+                Kind::ReleaseRefused.problem(what).help(help)
+            }
+            Met::Unread(_) | Met::Builders(_) | Met::Verifiers(_) => Kind::UntrustedRepository
+                .problem(what)
+                .help("correct what [origins] names in that host's config.toml"),
             Met::Unsigned { .. }
             | Met::OtherVersion { .. }
             | Met::Revoked { .. }
@@ -230,8 +219,7 @@ Met::Unread(_) | Met::Builders(_) | Met::Verifiers(_) => Kind::UntrustedReposito
             | Met::NoRepository
             | Met::OtherRoot { .. }
             | Met::Untrusted { .. }
-            | Met::Expired { .. }
- => Kind::UntrustedRepository.problem(what),
+            | Met::Expired { .. } => Kind::UntrustedRepository.problem(what),
         };
         problem.body.code = error.code().to_owned();
         problem

@@ -19,9 +19,9 @@ use super::error::Problem;
 use super::kind::Kind;
 use super::route::Route;
 use super::{
-    artifacts, cache, cluster, epochs, events, holds, journal, members, nodes, openapi, plans,
-    quarantine, random, records, releases, scopes, seed, session, shared, snapshots, steering,
-    tokens,
+    artifacts, cache, cluster, edit, epochs, events, holds, journal, members, nodes, openapi,
+    plans, policies, quarantine, random, records, releases, scopes, seed, session, shared,
+    snapshots, steering, tokens,
 };
 use crate::access::principal::{Principal, Role};
 use crate::control::service::Consistency;
@@ -36,12 +36,14 @@ pub static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         plans::routes(),
         events::routes(),
         steering::routes(),
+        edit::routes(),
         nodes::routes(),
         cluster::routes(),
         members::routes(),
         holds::routes(),
         journal::routes(),
         releases::routes(),
+        policies::routes(),
         quarantine::routes(),
         scopes::routes(),
         snapshots::routes(),

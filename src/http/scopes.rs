@@ -5,12 +5,14 @@ use super::error::Problem;
 use super::parameters::READ;
 use super::route::routes;
 use crate::api::Done;
-use crate::api::scopes::{KeepScope, Scope, Scopes};
+use crate::api::scopes::{KeepScope, Scope, Scopes, ShownScope};
 use crate::machine::commands::{self, DropScope};
+use crate::machine::refusal::Refusal;
 use crate::scopes;
 
 routes! {
     GET "/scopes" Viewer "Groups of nodes, what runs there and who approves it" list, query(READ);
+    GET "/scopes/{scope}" Viewer "One of them" show;
     PUT "/scopes/{scope}" Admin "Say which nodes belong together, and who approves there" keep;
     DELETE "/scopes/{scope}" Admin "Let its nodes be like all others" remove;
 }
@@ -21,6 +23,17 @@ async fn list(call: Call) -> Result<Scopes, Problem> {
     let scopes = state.scopes.values();
     Ok(Scopes {
         scopes: scopes.map(|scope| Scope::of(scope, state)).collect(),
+        stale_ms: reading.stale_ms,
+    })
+}
+
+async fn show(call: Call) -> Result<ShownScope, Problem> {
+    let scope = node_name(call.param("scope"))?;
+    let reading = call.read().await?;
+    let found = reading.state.scopes.get(&scope);
+    let found = found.ok_or(Refusal::UnknownScope { scope })?;
+    Ok(ShownScope {
+        scope: Scope::of(found, &reading.state),
         stale_ms: reading.stale_ms,
     })
 }

@@ -8,15 +8,18 @@ use super::kind::Kind;
 use super::parameters::READ;
 use super::route::{New, routes};
 use crate::api::Done;
-use crate::api::snapshots::{ProposeSnapshot, Snapshot, SnapshotProposed, Snapshots};
+use crate::api::snapshots::{ProposeSnapshot, ShownSnapshot, Snapshot, Snapshots};
+use crate::base::ids::SnapshotId;
 use crate::control::service::WriteError;
 use crate::machine::commands::{self, AbortSnapshot};
+use crate::machine::refusal::Refusal;
 use crate::machine::state::Reply;
 use crate::machine::{records, snapshots};
 
 routes! {
     GET "/snapshots" Viewer "Snapshots of the cluster's records, and whether one is being taken" list, query(READ);
     POST "/snapshots" Operator "Take a snapshot of the cluster's records" propose;
+    GET "/snapshots/{snapshot}" Viewer "One of them" show;
     DELETE "/snapshots/{snapshot}" Operator "Take it not after all" abort;
 }
 
@@ -34,7 +37,7 @@ async fn list(call: Call) -> Result<Snapshots, Problem> {
     })
 }
 
-async fn propose(call: Call, body: ProposeSnapshot) -> Result<New<201, SnapshotProposed>, Problem> {
+async fn propose(call: Call, body: ProposeSnapshot) -> Result<New<201, ShownSnapshot>, Problem> {
     let command = commands::ProposeSnapshot {
         epoch: body.epoch,
         expected: body.digest,
@@ -53,19 +56,32 @@ async fn propose(call: Call, body: ProposeSnapshot) -> Result<New<201, SnapshotP
     let known = known.ok_or(WriteError::OutcomeUnknown)?;
     Ok(New {
         is_new: true,
-        body: SnapshotProposed {
+        body: ShownSnapshot {
             snapshot: Snapshot::of(known, &reading.state),
         },
     })
 }
 
+async fn show(call: Call) -> Result<ShownSnapshot, Problem> {
+    let snapshot = id(&call)?;
+    let state = call.read().await?.state;
+    let known = state.snapshots.get(&snapshot);
+    let known = known.ok_or(Refusal::UnknownSnapshot { snapshot })?;
+    let snapshot = Snapshot::of(known, &state);
+    Ok(ShownSnapshot { snapshot })
+}
+
 async fn abort(call: Call) -> Result<Done, Problem> {
+    let snapshot = id(&call)?;
+    Ok(call.submit(AbortSnapshot { snapshot }).await?.into())
+}
+
+fn id(call: &Call) -> Result<SnapshotId, Problem> {
     let text = call.param("snapshot");
-    let snapshot = text.parse().map_err(|_| {
+    text.parse().map_err(|_| {
         let what = format!("`{}` is not a snapshot's id", clipped(text));
         Kind::MalformedParameter
             .problem(what)
             .help("ids look like s-3; `aegis-updates snapshot list` shows them")
-    })?;
-    Ok(call.submit(AbortSnapshot { snapshot }).await?.into())
+    })
 }

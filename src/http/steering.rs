@@ -10,18 +10,16 @@ use super::error::Problem;
 use super::kind::Kind;
 use super::route::routes;
 use super::seed::written;
-use super::strategy::changed;
-use crate::api::plans::{self as api, Approve, PlanWritten, Resume, RollBack};
+use crate::api::plans::{Approve, PlanWritten, Resume, RollBack};
 use crate::base::ids::{NodeName, PlanId};
 use crate::machine::commands::{
-    ApprovePlan, CancelPlan, Command, EditPlan, OverrideGate, PausePlan, RestoreBackups,
-    ResumePlan, RetryNode, RollBackPlan, SkipNode, restore_backups,
+    ApprovePlan, CancelPlan, Command, OverrideGate, PausePlan, RestoreBackups, ResumePlan,
+    RetryNode, RollBackPlan, SkipNode, restore_backups,
 };
 use crate::machine::state::Reply;
 
 routes! {
     POST "/plans/{id}/approvals" Approver "Say yes to a plan that somebody else made" approve;
-    POST "/plans/{id}/edit" Operator "Give its nodes more time, or less" edit;
     POST "/plans/{id}/pause" Operator "Take no further node" pause;
     POST "/plans/{id}/overrides/{gate}" Admin "Go on although this gate is shut" override_gate;
     DELETE "/plans/{id}/overrides/{gate}" Admin "Heed this gate again" heed_gate;
@@ -42,20 +40,6 @@ async fn approve(call: Call, body: Approve) -> Result<PlanWritten, Problem> {
         signature: body.signature,
     };
     act(&call, plan, command).await
-}
-
-async fn edit(call: Call, body: api::EditPlan) -> Result<PlanWritten, Problem> {
-    let plan = call.plan()?;
-    let known = call
-        .read()
-        .await?
-        .state
-        .plan(plan)?
-        .strategy
-        .deadlines
-        .clone();
-    let deadlines = changed(&known, body.deadlines)?;
-    act(&call, plan, EditPlan { plan, deadlines }).await
 }
 
 async fn pause(call: Call) -> Result<PlanWritten, Problem> {

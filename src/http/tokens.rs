@@ -10,13 +10,13 @@ use crate::access::principal::Role;
 use crate::access::secret::{JoinTicket, Secret};
 use crate::access::token::Permission;
 use crate::api::Done;
-use crate::api::tokens::{CreateJoinToken, CreateToken, Token, TokenMade, Tokens, Whoami};
+use crate::api::tokens::{CreateToken, Lasting, Token, TokenMade, Tokens, Whoami};
 use crate::api::when::rfc3339;
 use crate::base::digest::Digest;
 use crate::base::duration::Millis;
 use crate::base::limits::{JOIN_TOKEN_TTL, TOKEN_TTL};
 use crate::control::service::{Source, WriteError};
-use crate::machine::commands::{self, RevokeToken};
+use crate::machine::commands::{self, RevokeToken, RotateToken};
 use crate::machine::state::Reply;
 
 /// A token that outlives its maker's memory is a leak waiting: a year at most.
@@ -27,6 +27,7 @@ type Made = New<201, TokenMade>;
 routes! {
     GET "/tokens" Admin "All tokens, without their secrets" list;
     POST "/tokens" Admin "Make a token" create;
+    POST "/tokens/{token}/rotate" Admin "Give a token a new secret; the old one ends at once" rotate;
     DELETE "/tokens/{token}" Admin "Revoke a token" revoke;
     POST "/cluster/join-tokens" Admin "Make a token for one joiner" create_join;
     GET "/whoami" Viewer "Who asks" whoami, query(&[]);
@@ -64,7 +65,19 @@ async fn create(call: Call, body: CreateToken) -> Result<Made, Problem> {
     register(&call, command, secret.reveal().to_owned()).await
 }
 
-async fn create_join(call: Call, body: CreateJoinToken) -> Result<Made, Problem> {
+async fn rotate(call: Call, body: Lasting) -> Result<Made, Problem> {
+    let secret = Secret::from_random(random::bytes());
+    let (id, hash) = (token_id(call.param("token"))?, secret.hash());
+    let command = RotateToken {
+        id: id.clone(),
+        hash,
+        ttl_ms: ttl(body.ttl.as_deref(), TOKEN_TTL)?,
+    };
+    call.submit(command).await?;
+    shown(&call, id, hash, secret.reveal().to_owned()).await
+}
+
+async fn create_join(call: Call, body: Lasting) -> Result<Made, Problem> {
     let identity = call.api.core.identity();
     let known = call.read().await?.state.repositories.get(&()).cloned();
     let releases = match known {
@@ -100,13 +113,17 @@ async fn register(
         Reply::Token { id } => id,
         _ => id,
     };
+    shown(call, id, hash, secret).await
+}
+
+async fn shown(call: &Call, id: String, hash: Digest, secret: String) -> Result<Made, Problem> {
     // The same request again answers with the first one's token, whose secret nobody keeps.
     let (reading, confirmed) = call.read_back().await?;
     let token = reading.state.tokens.get(&id);
-    if token.is_none() && !confirmed {
+    let is_new = token.is_some_and(|token| token.hash == hash);
+    if !is_new && !confirmed {
         return Err(WriteError::OutcomeUnknown.into());
     }
-    let is_new = token.is_some_and(|token| token.hash == hash);
     let body = TokenMade {
         id,
         secret: is_new.then_some(secret),

@@ -101,6 +101,12 @@ facts! {
         about node => say!("{node} was removed from the cluster");
     NodeArmed { node: NodeName }
         about node => say!("{node} is armed: plans may update it");
+    /// `labels`: all that it has now.
+    NodeLabelled { node: NodeName, labels: Vec<String> }
+        about node => match labels.is_empty() {
+            true => say!("{node} has no labels any more"),
+            false => say!("{node} is labelled {}", labels.join(", ")),
+        };
     NodeMoved { node: NodeName, address: String, peer: String }
         about node => say!("{node} is now reached at {peer}");
     MembershipOpened { change: String }
@@ -181,9 +187,12 @@ facts! {
         about plan => say!("plan {plan} {}{}", became(from, to), because(detail));
     PlanCancelling { plan: PlanId }
         about plan => say!("plan {plan} is being cancelled");
-    /// `changes`: as in `verify 2m → 10m`.
-    PlanEdited { plan: PlanId, changes: Vec<String> }
-        about plan => say!("plan {plan} has other times: {}", changes.join(", "));
+    /// `changes`: as in `verify 2m → 10m`. `other_file`: whoever did that is the plan's maker from now on.
+    PlanEdited {
+        plan: PlanId,
+        changes: Vec<String>,
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")] other_file: bool
+    } about plan => say!("plan {plan} was edited: {}", changes.join(", "));
     GateOverridden { plan: PlanId, gate: Gate, #[serde(default)] withdrawn: bool }
         about plan => match withdrawn {
             true => say!("plan {plan} heeds `{gate}` again"),
@@ -291,6 +300,8 @@ facts! {
         grants: String,
         #[serde(default, skip_serializing_if = "Option::is_none")] key: Option<Base64>
     } about () => say!("token {id} created: {grants}");
+    TokenRotated { id: String }
+        about () => say!("token {id} has a new secret");
     TokenRevoked { id: String }
         about () => say!("token {id} revoked");
     /// Who revoked it was replaced.

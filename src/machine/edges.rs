@@ -78,7 +78,7 @@ pub fn move_plan(
 ) -> Result<(), Refusal> {
     let clock = state.head.clock;
     let plan = state.plan_mut(plan)?;
-    let from = plan.status.clone();
+    let (from, had_turned) = (plan.status.clone(), plan.turn.is_some());
     edge(plan).map_err(|wrong| Refusal::WrongStatus {
         plan: plan.id,
         status: wrong.status,
@@ -97,6 +97,10 @@ pub fn move_plan(
             to,
             detail: plan.detail.clone(),
         });
+    }
+    if let Some(turn) = plan.turn.as_ref().filter(|_| !had_turned) {
+        let class = turn.class.code().to_owned();
+        *state.head.turned.entry(class).or_default() += 1;
     }
     Ok(())
 }

@@ -1,5 +1,7 @@
 //! The row of a node that forms or joins a cluster.
 
+use std::collections::BTreeMap;
+
 use crate::base::digest::Digest;
 use crate::base::ids::{Generation, MemberId, NodeName};
 use crate::fleet::node::Node;
@@ -31,6 +33,7 @@ pub fn insert_node(state: &mut State, name: &NodeName, member: MemberId, newcome
         api: newcomer.api.to_owned(),
         peer: newcomer.peer.to_owned(),
         zone: newcomer.zone.clone(),
+        labels: BTreeMap::new(),
         key: newcomer.key,
         watched: newcomer.watched,
         generation: Generation {

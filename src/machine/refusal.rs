@@ -148,6 +148,24 @@ refusals! {
     #[error("plan {plan} is at revision {current}, not {given}")]
     RevisionMismatch { plan: PlanId, current: u64, given: u64 } = "revision_mismatch", Precondition, Client,
         "look at the plan again and repeat with its revision";
+    #[error("plan {plan} has begun with another file; only where that lies can be edited now")]
+    BegunWithOtherFile { plan: PlanId, version: String } = "begun_with_other_file", Conflict, Client,
+        "`aegis-updates plan supersede {plan} {version} --url URL --sha256 DIGEST` rolls this one in its place";
+    #[error("plan {plan} fetches no release")]
+    NothingFetched { plan: PlanId } = "nothing_fetched", Unprocessable, Client,
+        "edit only its times";
+    #[error("no node is labelled {labels}")]
+    NoneLabelled { labels: String } = "none_labelled", Unprocessable, Client,
+        "`aegis-updates node label` shows the labels of every node";
+    #[error("a node has at most {limit} labels")]
+    TooManyLabels { limit: usize } = "too_many_labels", Unprocessable, Client,
+        "take one away, as in `aegis-updates node label NODE KEY-`";
+    #[error("token `{id}` was revoked, or is for a joiner")]
+    NotRotated { id: String } = "not_rotated", Unprocessable, Client,
+        "`aegis-updates token create` makes another";
+    #[error("`{id}` is an administrator's or approver's token, and no other token may take it over")]
+    TokenOfAnother { id: String } = "token_of_another", Forbidden, Client,
+        "type the same on a host of the cluster, without a token";
     #[error("{limit} plans wait already")]
     TooManyPending { limit: usize } = "too_many_pending", Unprocessable, Client,
         "execute or cancel a pending plan";

@@ -59,6 +59,7 @@ pub fn add(
         overridden: BTreeSet::new(),
         cost: Cost::default(),
         approvals: Vec::new(),
+        edits: Vec::new(),
         past_no_return: false,
         epoch_fence: is_fenced.then_some(state.head.identity_epoch),
         snapshot: None,

@@ -104,6 +104,9 @@ pub struct Head {
     /// By whoever has nothing rolled for a while.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub holds: BTreeMap<String, Hold>,
+    /// How many plans have turned, by the code of what made them. Plans are forgotten; this only grows.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub turned: BTreeMap<String, u64>,
     /// Up to which place of the journal people were told of events.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub notified: Option<(u64, u32)>,

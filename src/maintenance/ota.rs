@@ -125,20 +125,16 @@ impl OtaManager {
         let staging = self.config.readiness_timeout.as_millis();
         let staging = Millis(u64::try_from(staging).unwrap_or(u64::MAX));
         let body = CreatePlan {
-            kind: Kind::Update,
             version: Some(self.version.clone()),
             binary_url: self.binary_url.clone(),
             sha256: self.sha256.clone(),
-            archive_sha256: None,
-            back_up_data: false,
             nodes,
             scope,
-            ttl: None,
             strategy: Some(json!({
                 "hard_fork": incompatible,
                 "deadlines": { "in_flight": in_flight, "staging": staging },
             })),
-            irreversible: false,
+            ..CreatePlan::of(Kind::Update)
         };
         let written: PlanWritten = client.post("/plan", &body).await?;
         let plan = written.plan.id().to_string();

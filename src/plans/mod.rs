@@ -5,6 +5,7 @@ pub mod approval;
 pub mod at_once;
 pub mod cost;
 pub mod deadlines;
+pub mod edit;
 pub mod gates;
 pub mod hold;
 pub mod origins;

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::approval::Approval;
 use super::cost::Cost;
+use super::edit::Edit;
 use super::gates::Gate;
 use super::progress::{self, Progress};
 use super::spec::{Binary, Kind, Release, Until};
@@ -87,6 +88,9 @@ pub struct Plan {
     pub cost: Cost,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub approvals: Vec<Approval>,
+    /// The newest, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub edits: Vec<Edit>,
     /// A node was permitted to start a release from which there is no way back.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub past_no_return: bool,
@@ -402,6 +406,7 @@ mod tests {
             overridden: BTreeSet::new(),
             cost: Cost::default(),
             approvals: Vec::new(),
+            edits: Vec::new(),
             epoch_fence: None,
             past_no_return: false,
             snapshot: None,

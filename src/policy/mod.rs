@@ -43,7 +43,7 @@ pub enum Decision {
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Reason {
-    #[error("no hours are set for that: `aegis-updates release schedule HOURS`")]
+    #[error("no hours are set for that: `aegis-updates policy set --window HOURS`")]
     NotScheduled,
     #[error("it is for clusters of the cohort {0}")]
     OtherCohort(String),

@@ -163,9 +163,7 @@ async fn only_participants_count(cluster: &Cluster) -> Person {
     let older = signed(&ben, 1).await;
     assert_eq!(ben.brings(cluster, &older, "first").await, None);
     waits_for(cluster, &["anna", "carl"]).await;
-    let edit = json!({ "deadlines": { "soak": "500ms" } });
-    let edited = cluster.api.post("/plans/p-1/edit", &edit, "edit", PATIENCE);
-    edited.await.unwrap();
+    told(cluster, "n1", &["plan", "edit", "p-1", "--soak", "500ms"]).await;
     waits_for(cluster, &["anna", "ben", "carl"]).await;
     let carls = signed(&carl, 2).await;
     assert_eq!(carl.brings(cluster, &carls, "second").await, None);

@@ -12,7 +12,7 @@ use serde_json::Value;
 use crate::stage::{self, HASTE, PATIENCE, typed};
 use crate::support::http::request;
 use crate::support::release::reference_node;
-use crate::support::wait::wait_for;
+use crate::support::wait::{wait_for, wait_until};
 
 const DASHBOARD: &str = include_str!("../../deploy/grafana/aegis-updates.json");
 
@@ -89,6 +89,15 @@ async fn every_panel_shows_something_of_a_roll_that_went_back() {
     let refused = typed(&cluster, "n2", &[&roll[..], &soon, &HASTE].concat()).await;
     assert_eq!(refused.status.code(), Some(11), "{refused:?}");
 
+    for query in [
+        "aegis_updates_rollback_total{class=\"health_gate_failed\"} == 1",
+        "aegis_updates_step_duration_seconds{step=\"Verifying\"} > 0",
+        "aegis_updates_node_drained == 1",
+        "aegis_updates_artifact_bytes_total{source=\"origin\"} > 1e6",
+        "aegis_updates_artifact_bytes_total{source=\"member\"} > 1e6",
+    ] {
+        wait_until(PATIENCE, query, async || prometheus.rows(query).await > 0).await;
+    }
     let dashboard: Value = serde_json::from_str(DASHBOARD).unwrap();
     for panel in dashboard["panels"].as_array().unwrap() {
         let query = panel["targets"][0]["expr"].as_str().unwrap();

@@ -155,7 +155,7 @@ async fn what_will_be_rolled_lies_on_every_host_before_its_time() {
     let before = origin.sent();
     let trusted = trusts(&cluster, "n1", &workshop.root(), "releases").await;
     assert!(trusted.status.success(), "{trusted:?}");
-    let hours = ["--yes", "release", "schedule", "daily 00:00-00:00"];
+    let hours = ["--yes", "policy", "set", "--window", "daily 00:00-00:00"];
     told(&cluster, "n2", &hours).await;
     let bytes = std::fs::read(&signed).unwrap();
     let name = Digest::of(&bytes).to_string();
@@ -183,6 +183,19 @@ async fn what_will_be_rolled_lies_on_every_host_before_its_time() {
     let shown: Value = serde_json::from_slice(&shown.stdout).unwrap();
     assert_eq!(shown["activation"]["decision"], "defer", "{shown}");
     assert_eq!(shown["activation"]["reasons"][0]["code"], "too_early");
+    let judged = typed(
+        &cluster,
+        "n1",
+        &["policy", "evaluate", "1.1.0", "-o", "name"],
+    )
+    .await;
+    assert_eq!(
+        (judged.status.code(), &judged.stdout[..]),
+        (Some(3), &b"defer\n"[..])
+    );
+    let shown = typed(&cluster, "n1", &["policy", "get", "-o", "json"]).await;
+    let shown: Value = serde_json::from_slice(&shown.stdout).unwrap();
+    assert_eq!(shown["activation"]["window"], hours[4], "{shown}");
     for (built, code) in [(signed, 0), (reference_node(), 3)] {
         let verify = [
             "release",
@@ -206,7 +219,7 @@ async fn within_its_hours_a_cluster_follows_its_repository() {
     workshop.sign("1.1.0").await;
     let trusted = trusts(&cluster, "n1", &workshop.root(), "releases").await;
     assert!(trusted.status.success(), "{trusted:?}");
-    let hours = ["--yes", "release", "schedule", "daily 00:00-00:00"];
+    let hours = ["--yes", "policy", "set", "--window", "daily 00:00-00:00"];
     told(&cluster, "n2", &hours).await;
     let runs = async |version: &str| {
         let what = format!("every node runs {version}");

@@ -262,7 +262,12 @@ async fn a_window_opens(cluster: &Cluster) {
     let window = format!("daily {}-{}", at(opens_ms), at(opens_ms + 180 * MINUTE_MS));
     let trusted = trusts(cluster, "n1", &workshop.root(), "releases").await;
     assert!(trusted.status.success(), "{trusted:?}");
-    says(cluster, DONE, &["--yes", "release", "schedule", &window]).await;
+    says(
+        cluster,
+        DONE,
+        &["--yes", "policy", "set", "--window", &window],
+    )
+    .await;
     wait_until(NIGHT, "it begins by itself", async || {
         !summary(cluster).await["progress"].is_null()
     })

@@ -5,16 +5,17 @@ use std::collections::BTreeMap;
 use aegis_updates::access::token::Permission;
 use aegis_updates::base::digest::Digest;
 use aegis_updates::base::duration::Millis;
-use aegis_updates::base::ids::{MemberId, SnapshotId};
+use aegis_updates::base::ids::{MemberId, PlanId, SnapshotId};
 use aegis_updates::base::version;
+use aegis_updates::machine::commands::edit_plan::Source;
 use aegis_updates::machine::commands::{
     AbortSnapshot, AdvanceEpoch, ApprovePlan, ApproveSnapshot, CancelPlan, Change, ChangeSettings,
     ClearDrift, CloseMembership, Command, DropScope, EditPlan, ExecutePlan, FormCluster, HoldRolls,
-    InvalidateCache, KeepMetadata, KeepScope, KeepUpload, LiftQuarantine, OpenMembership,
-    OverrideGate, PausePlan, ProposeSnapshot, PruneJournal, QuarantineRelease, RaiseVersion,
-    ReleaseHold, ReleaseSlot, ReplaceAdmin, ReplaceAuthority, RestoreBackups, RestoreRecords,
-    ResumePlan, RetryNode, RevokeToken, RollBackPlan, ScheduleRolls, Settings, SkipNode,
-    TrustRepository, UndrainNode,
+    InvalidateCache, KeepMetadata, KeepScope, KeepUpload, LabelNode, LiftQuarantine,
+    OpenMembership, OverrideGate, PausePlan, ProposeSnapshot, PruneJournal, QuarantineRelease,
+    RaiseVersion, ReleaseHold, ReleaseSlot, ReplaceAdmin, ReplaceAuthority, RestoreBackups,
+    RestoreRecords, ResumePlan, RetryNode, RevokeToken, RollBackPlan, RotateToken, ScheduleRolls,
+    Settings, SkipNode, TrustRepository, UndrainNode,
 };
 use aegis_updates::plans::deadlines::Deadlines;
 use aegis_updates::plans::gates::Gate;
@@ -36,6 +37,16 @@ pub fn of_operators() -> Vec<Command> {
         Command::RevokeToken(RevokeToken { id: "x".to_owned() }),
         token("viewer-1", "another", Permission::Join),
         join_token("join", Digest::of(b"join")),
+        Command::LabelNode(LabelNode {
+            node: name(2),
+            set: vec!["role=replica".parse().unwrap()],
+            remove: Vec::new(),
+        }),
+        Command::RotateToken(RotateToken {
+            id: "viewer-1".to_owned(),
+            hash: Digest::of(b"rotated"),
+            ttl_ms: 1,
+        }),
     ];
     for plan in PLANS {
         for revision in [None, Some(7)] {
@@ -49,11 +60,7 @@ pub fn of_operators() -> Vec<Command> {
             commands.push(Command::ResumePlan(ResumePlan { plan, direction }));
         }
         commands.push(Command::PausePlan(PausePlan { plan }));
-        let deadlines = Deadlines {
-            verify: Millis::seconds(600),
-            ..Deadlines::default()
-        };
-        commands.push(Command::EditPlan(EditPlan { plan, deadlines }));
+        commands.extend(edits(plan));
         for gate in Gate::ALL {
             commands.push(Command::OverrideGate(OverrideGate {
                 plan,
@@ -87,6 +94,25 @@ pub fn of_operators() -> Vec<Command> {
         }
     }
     commands
+}
+
+fn edits(plan: PlanId) -> [Command; 3] {
+    let elsewhere = |sha256: &[u8]| Source {
+        url: "https://ok.example/elsewhere".to_owned(),
+        sha256: Digest::of(sha256),
+    };
+    [None, Some(elsewhere(b"new")), Some(elsewhere(b"other"))].map(|source| {
+        let deadlines = Deadlines {
+            verify: Millis::seconds(600),
+            ..Deadlines::default()
+        };
+        Command::EditPlan(EditPlan {
+            plan,
+            deadlines,
+            source,
+            revision: None,
+        })
+    })
 }
 
 pub fn of_releases() -> Vec<Command> {

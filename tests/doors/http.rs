@@ -21,6 +21,10 @@ use semver::Version;
 use serde_json::{Value, json};
 
 pub use super::back::{no_backup, nothing_to_roll_back, past_no_return, rolled_again, took_back};
+pub use super::everyday::{
+    begun_with_other_file, none_labelled, not_rotated, nothing_fetched, token_of_another,
+    too_many_labels,
+};
 pub use super::gates::{
     epoch_fenced, gate_needed, preview_outdated, way_back_needed, window_too_short,
 };
@@ -416,7 +420,7 @@ pub async fn ca_not_replaced() -> Case {
 pub async fn no_repository() -> Case {
     (
         Rig::of(1).await,
-        Ask::post("/releases/schedule", json!({ "window": null })),
+        Ask::put("/policies/activation/cluster", json!({ "window": null })),
     )
 }
 

@@ -5,6 +5,7 @@
 mod asked;
 mod back;
 mod cli;
+mod everyday;
 mod gates;
 mod growth;
 mod http;
@@ -133,6 +134,12 @@ refusals! {
         NoRecords 422 no_records,
         UnknownScope 404 unknown_scope,
         HeldByOthers 409 held_by_others,
+        BegunWithOtherFile 409 begun_with_other_file,
+        NothingFetched 422 nothing_fetched,
+        NoneLabelled 422 none_labelled,
+        TooManyLabels 422 too_many_labels,
+        NotRotated 422 not_rotated,
+        TokenOfAnother 403 token_of_another,
         NoApproverToken 422 no_approver_token,
         OldEpoch 422 old_epoch,
         TooManySnapshots 422 too_many_snapshots,

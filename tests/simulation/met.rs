@@ -42,6 +42,8 @@ pub const WANTED: &[&str] = &[
     "a cached value is served",
     "the cache barrier refuses a permit",
     "writes are given up",
+    "a release is fetched elsewhere",
+    "begun_with_other_file",
 ];
 
 impl Coverage {
@@ -93,6 +95,11 @@ impl Coverage {
                     if from != to {
                         *self.node_edges.entry(edge(from, to)).or_default() += 1;
                     }
+                }
+                Fact::PlanEdited { changes, .. }
+                    if changes.iter().any(|one| one.starts_with("url")) =>
+                {
+                    self.meets("a release is fetched elsewhere");
                 }
                 Fact::Answered { answer, .. } => {
                     if answer == "undrained" {

@@ -13,7 +13,7 @@ use url::Url;
 
 use super::Error;
 use super::reach::{Header, Proxies, Reach, headers_for};
-use super::source::{ArtifactSource, Transfer};
+use super::source::{ArtifactSource, FROM_ORIGIN, Received, Transfer};
 use super::trouble::{Trouble, called};
 use crate::agent::files::at;
 use crate::agent::outgoing::{self, Trust};
@@ -132,6 +132,10 @@ impl Client {
 }
 
 impl ArtifactSource for Origin<'_> {
+    fn received(&self) -> &'static Received {
+        &FROM_ORIGIN
+    }
+
     fn name(&self) -> &str {
         &self.shown
     }

@@ -15,7 +15,7 @@ use hyper::body::Bytes;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::download::{Downloaded, download_from, held};
-use super::source::{ArtifactSource, Limits, RELEASE_MAX, Transfer};
+use super::source::{ArtifactSource, FROM_MEMBER, Limits, RELEASE_MAX, Received, Transfer};
 use super::trouble::Trouble;
 use super::{Client, Error, archive};
 use crate::agent::files::{self, off_runtime};
@@ -274,6 +274,10 @@ impl Member<'_> {
 }
 
 impl ArtifactSource for Member<'_> {
+    fn received(&self) -> &'static Received {
+        &FROM_MEMBER
+    }
+
     fn name(&self) -> &str {
         self.name.as_str()
     }

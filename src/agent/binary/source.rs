@@ -1,6 +1,7 @@
 //! Where the bytes of an artifact come from. Whoever takes them checks their digest, so a source is trusted with
 //! nothing but time, and that only as long as it sends.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -13,7 +14,31 @@ use super::Error;
 /// In bytes, of a file and of all that an archive holds: a few kilobytes can stand for more than any disk has room for.
 pub const RELEASE_MAX: u64 = 4 << 30;
 
+/// Bytes that this process has received since it began, of one kind of source.
+pub struct Received {
+    pub source: &'static str,
+    bytes: AtomicU64,
+}
+
+pub static FROM_ORIGIN: Received = Received::of("origin");
+pub static FROM_MEMBER: Received = Received::of("member");
+pub static FROM_UPLOAD: Received = Received::of("upload");
+
+impl Received {
+    const fn of(source: &'static str) -> Self {
+        let bytes = AtomicU64::new(0);
+        Self { source, bytes }
+    }
+
+    pub fn bytes(&self) -> u64 {
+        self.bytes.load(Ordering::Relaxed)
+    }
+}
+
 pub trait ArtifactSource: Send + Sync {
+    /// Where what it sends is counted.
+    fn received(&self) -> &'static Received;
+
     /// For errors and logs.
     fn name(&self) -> &str;
 
@@ -68,6 +93,7 @@ impl Default for Limits {
 /// One artifact under way: what sends too much, or too slowly, is cut off.
 pub struct Transfer {
     from: String,
+    counted: &'static Received,
     limits: Limits,
     chunks: mpsc::Sender<Bytes>,
     size: u64,
@@ -79,6 +105,7 @@ impl Transfer {
     pub fn new(source: &dyn ArtifactSource, limits: &Limits, chunks: mpsc::Sender<Bytes>) -> Self {
         Self {
             from: source.name().to_owned(),
+            counted: source.received(),
             limits: limits.clone(),
             chunks,
             size: 0,
@@ -116,8 +143,10 @@ impl Transfer {
 
     /// False: nobody wants more.
     pub async fn push(&mut self, chunk: Bytes) -> Result<bool, Error> {
-        self.size += chunk.len() as u64;
-        self.received += chunk.len() as u64;
+        let bytes = chunk.len() as u64;
+        self.size += bytes;
+        self.received += bytes;
+        self.counted.bytes.fetch_add(bytes, Ordering::Relaxed);
         self.expect(Some(self.size))?;
         if Instant::now() >= self.window_end {
             self.next_window()?;

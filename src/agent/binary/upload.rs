@@ -11,7 +11,7 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use super::download::download_from;
-use super::source::{ArtifactSource, Limits, Transfer};
+use super::source::{ArtifactSource, FROM_UPLOAD, Limits, Received, Transfer};
 use super::trouble::Trouble;
 use super::{Error, require_room};
 use crate::base::digest::Digest;
@@ -56,6 +56,10 @@ impl Upload {
 }
 
 impl ArtifactSource for Upload {
+    fn received(&self) -> &'static Received {
+        &FROM_UPLOAD
+    }
+
     fn name(&self) -> &str {
         NAME
     }

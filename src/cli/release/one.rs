@@ -4,14 +4,12 @@ use std::path::Path;
 
 use super::{bytes, names};
 use crate::agent::trust::keys::digest;
-use crate::agent::trust::read::platform;
-use crate::api::releases::{Activation, ActivationDecision, Release, Releases};
+use crate::api::releases::{Release, Releases};
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::{self, Column, columns};
+use crate::cli::policy::by_itself;
 use crate::cli::say::{data, note};
-use crate::cli::status::wrapped;
 use crate::cli::{Done, Session};
-use crate::plans::version;
 use crate::releases::provenance::Provenance;
 
 const RELEASE: &[Column<Release>] = columns![Release:
@@ -64,19 +62,13 @@ pub async fn verify(session: &Session, version: &str, rebuilt: Option<&Path>) ->
     Ok(Exit::Reached)
 }
 
-/// For this machine's platform, where there are several.
 async fn signed(session: &Session, version: &str) -> Result<Release, Failure> {
     let known: Releases = session.client.get("/releases").await?;
-    let same = known
-        .releases
-        .into_iter()
-        .filter(|release| version::same(&release.version, version));
-    same.max_by_key(|release| release.platform == platform())
-        .ok_or_else(|| {
-            Failure::usage(format!(
-                "{version} is no signed release: `aegis-updates release list` shows them"
-            ))
-        })
+    known.find(version).ok_or_else(|| {
+        Failure::usage(format!(
+            "{version} is no signed release: `aegis-updates release list` shows them"
+        ))
+    })
 }
 
 fn source(provenance: &Option<Provenance>) -> String {
@@ -103,16 +95,4 @@ fn can(not_for_us: &Option<String>) -> String {
         Some(why) => format!("no: {why}"),
         None => "yes".to_owned(),
     }
-}
-
-fn by_itself(activation: &Activation) -> String {
-    let word = match activation.decision {
-        ActivationDecision::Allow => "now",
-        ActivationDecision::Defer => "later",
-        ActivationDecision::Deny => "no",
-    };
-    let reasons = activation.reasons.iter();
-    let lines = reasons
-        .flat_map(|reason| wrapped(&format!("- {}", reason.detail), output::FIELD_WIDTH, "  "));
-    lines.fold(word.to_owned(), |text, line| text + "\n" + &line)
 }

@@ -2,11 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::access::principal::Role;
+use crate::access::principal::{Principal, Role};
 use crate::access::token::{Act, Permission, Token};
 use crate::base::base64::Base64;
 use crate::base::digest::Digest;
-use crate::base::limits::TOKENS_MAX;
+use crate::base::limits::{OBJECTION_MAX, TOKENS_MAX};
 use crate::journal::fact::Fact;
 use crate::machine::apply::Context;
 use crate::machine::commands::{Apply, Class, Who};
@@ -47,6 +47,7 @@ impl Apply for CreateToken {
         if known.is_some_and(|known| known.is_valid_at(now)) {
             return Err(Refusal::TokenExists { id: id.clone() });
         }
+        known.map_or(Ok(()), |known| check_taken_over(state, context, known))?;
         let dead = room(state, now)?;
         for id in dead {
             state.tokens.remove(&id);
@@ -76,6 +77,28 @@ impl Apply for CreateToken {
             key: key.clone(),
         });
         Ok(Reply::Token { id: id.clone() })
+    }
+}
+
+/// An administrator who is about to be replaced would else put tokens of her own in the place of her successor's and of
+/// those who sign, and nothing would be left to undo that with.
+pub fn check_taken_over(
+    state: &State,
+    context: &Context<'_>,
+    token: &Token,
+) -> Result<(), Refusal> {
+    let now = state.head.clock.wall_ms;
+    let has_a_say = token.key.is_some() || token.grants == Permission::Role(Role::Admin);
+    let is_over = |ended: &Act| ended.wall_ms.saturating_add(OBJECTION_MAX.0) <= now;
+    // Revoked by nobody: the approvers replaced its holder.
+    let is_gone =
+        token.expires_wall_ms <= now || (token.revoked && token.ended.as_ref().is_none_or(is_over));
+    match context.actor {
+        Principal::Token { id, .. } if *id != token.id && has_a_say && !is_gone => {
+            let id = token.id.clone();
+            Err(Refusal::TokenOfAnother { id })
+        }
+        _ => Ok(()),
     }
 }
 

@@ -40,6 +40,7 @@ pub mod keep_metadata;
 pub mod keep_notified;
 pub mod keep_scope;
 pub mod keep_upload;
+pub mod label_node;
 pub mod leave_revoked;
 pub mod lift_quarantine;
 pub mod lose_quorum;
@@ -68,6 +69,7 @@ pub mod revert_node;
 pub mod revoke_token;
 pub mod roll_back_plan;
 pub mod roll_newest;
+pub mod rotate_token;
 pub mod schedule_rolls;
 pub mod skip_node;
 pub mod tick;
@@ -172,8 +174,10 @@ commands! {
     release_slot::ReleaseSlot,
     clear_drift::ClearDrift,
     arm_node::ArmNode,
+    label_node::LabelNode,
     undrain_node::UndrainNode,
     create_token::CreateToken,
+    rotate_token::RotateToken,
     revoke_token::RevokeToken,
     open_membership::OpenMembership,
     close_membership::CloseMembership,

@@ -12,7 +12,9 @@ use crate::base::ids::MemberId;
 use crate::base::limits::OBJECTION_MAX;
 use crate::journal::fact::Fact;
 use crate::machine::apply::apply_membership;
-use crate::machine::commands::{AdvanceEpoch, Command, CreateToken, ReplaceAdmin, RevokeToken};
+use crate::machine::commands::{
+    AdvanceEpoch, Command, CreateToken, ReplaceAdmin, RevokeToken, RotateToken,
+};
 use crate::machine::refusal::Refusal;
 use crate::machine::state::Reply;
 use crate::machine::submission::Position;
@@ -187,4 +189,40 @@ fn a_later_epoch_is_waited_for_whatever_begins_it_and_however_long_that_takes() 
     assert_eq!(Some(log.state.head.identity_epoch), at);
     assert_eq!(revoked(&log), [true, false]);
     assert_eq!(log.state.head.replacements, []);
+}
+
+#[test]
+fn whoever_is_to_go_takes_over_no_token_of_those_who_decide_that() {
+    let mut log = cluster();
+    let old = || Principal::Token {
+        id: "old".to_owned(),
+        role: Role::Admin,
+    };
+    let (hash, ttl_ms) = (Digest::of(b"hers"), 1_000_000);
+    let rotate = |id: &str| {
+        let id = id.to_owned();
+        Command::RotateToken(RotateToken { id, hash, ttl_ms })
+    };
+    for id in ["new", "anna"] {
+        let refused = Err(Refusal::TokenOfAnother { id: id.to_owned() });
+        assert_eq!(log.enter(old(), rotate(id)), refused);
+        let id = id.to_owned();
+        let revoke = RevokeToken { id: id.clone() };
+        log.enter(old(), revoke.into()).unwrap();
+        let (grants, key) = (Permission::Role(Role::Viewer), None);
+        let create = CreateToken {
+            id,
+            hash,
+            grants,
+            ttl_ms,
+            key,
+        };
+        assert_eq!(log.enter(old(), create.into()), refused);
+    }
+    log.enter(old(), rotate("old")).unwrap();
+    log.member_says(1, rotate("ben")).unwrap();
+    let signatures = vec![signed(&log, 2), signed(&log, 3)];
+    assert_eq!(replace(&mut log, signatures), Ok(Reply::Done));
+    let revoked = ["old", "new", "anna"].map(|id| log.state.tokens[&id.to_owned()].revoked);
+    assert_eq!(revoked, [true, false, false]);
 }

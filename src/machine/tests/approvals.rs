@@ -2,7 +2,8 @@
 
 use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair as _};
 
-use super::rig::{Log, PLAN, execute, name, spec};
+use super::edits::edit;
+use super::rig::{Log, PLAN, execute, name, release, spec};
 use crate::access::principal::{Principal, Role};
 use crate::access::token::Permission;
 use crate::base::digest::Digest;
@@ -183,4 +184,22 @@ fn in_a_scope_its_approvers_decide() {
     log.state.plans.get_mut(&PLAN).unwrap().asked_nodes = None;
     assert_eq!(yes(&mut log, "anna", 1, &own), Ok(Reply::Done));
     assert!(log.order(execute()).is_ok());
+}
+
+#[test]
+fn whoever_puts_another_file_into_a_plan_cannot_approve_it() {
+    let mut log = pending();
+    let own = cluster(&log);
+    yes(&mut log, "ben", 2, &own).unwrap();
+    let other = edit(&release().url, Digest::of(b"hers"));
+    assert_eq!(log.refuses(1, other.clone()), Some(Refusal::MakerUnknown));
+    let anna = Principal::Token {
+        id: "anna".to_owned(),
+        role: Role::Admin,
+    };
+    log.enter(anna, other).unwrap();
+    let refused = yes(&mut log, "anna", 1, &own);
+    assert!(matches!(refused, Err(Refusal::NotAnApprover { .. })));
+    let refused = log.order(execute());
+    assert!(matches!(refused, Err(Refusal::NotApproved { by, .. }) if by.is_empty()));
 }

@@ -5,6 +5,7 @@ mod approvals;
 mod canary;
 mod data;
 mod drain;
+mod edits;
 mod hard_fork;
 mod holds;
 pub(crate) mod rig;

@@ -49,6 +49,8 @@ fn other_times_reach_the_node_in_hand_and_no_plan_that_has_ended() {
     let edit = Command::EditPlan(EditPlan {
         plan: PLAN,
         deadlines: deadlines.clone(),
+        source: None,
+        revision: None,
     });
     let revision = log.plan().revision + 1;
     assert_eq!(

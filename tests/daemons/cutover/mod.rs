@@ -129,6 +129,11 @@ async fn until_the_middle(ground: &mut Ground, order: &str) {
     ground.know();
     let noted = stage::until(&mut journal, begin, PATIENCE, is_cut_off).await;
     noted.unwrap();
+    if !goes_back {
+        let shown = typed(&ground.cluster, "n3", &["scope", "partitions", "all"]).await;
+        let text = String::from_utf8_lossy(&shown.stdout);
+        assert!(text.contains("n1 is cut off"), "{shown:?}");
+    }
 }
 
 /// One whole cutover; what became of the sessions.

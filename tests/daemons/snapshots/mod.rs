@@ -3,7 +3,7 @@
 mod diverged;
 mod struck;
 
-use aegis_updates::api::snapshots::{Snapshot, SnapshotProposed, Snapshots};
+use aegis_updates::api::snapshots::{ShownSnapshot, Snapshot, Snapshots};
 use aegis_updates::base::ids::SnapshotId;
 use aegis_updates::base::limits::FENCE_MAX;
 use aegis_updates_testbed::api::{self, Api};
@@ -44,7 +44,7 @@ pub async fn write(api: &Api, member: &str, token: String) -> Option<Line> {
 
 async fn propose(api: &Api, key: &str) -> Snapshot {
     let answer = api.post("/snapshots", &json!({}), key, PATIENCE).await;
-    let proposed: SnapshotProposed = api::read(answer.unwrap()).unwrap();
+    let proposed: ShownSnapshot = api::read(answer.unwrap()).unwrap();
     proposed.snapshot
 }
 

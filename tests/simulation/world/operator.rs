@@ -1,14 +1,17 @@
 //! A person at the keyboard: starts the plans, and now and then steers. Sees what a status page shows.
 
 use aegis_updates::access::principal::{Principal, Role};
+use aegis_updates::base::digest::Digest;
 use aegis_updates::base::ids::{MemberId, NodeName, PlanId};
 use aegis_updates::base::limits::RECONNECT_GRACE;
+use aegis_updates::machine::commands::edit_plan::Source;
 use aegis_updates::machine::commands::roll_back_plan::newest_update;
 use aegis_updates::machine::commands::{
     CancelPlan, Change, Command, EditPlan, ExecutePlan, LiftQuarantine, OpenMembership, PausePlan,
     QuarantineRelease, ReleaseSlot, RestoreBackups, ResumePlan, RetryNode, RollBackPlan, SkipNode,
     UndrainNode,
 };
+use aegis_updates::plans::deadlines::Deadlines;
 use aegis_updates::plans::plan::{Direction, Plan, Status};
 use aegis_updates::plans::progress;
 use aegis_updates::plans::spec::Spec;
@@ -125,6 +128,9 @@ impl World {
         if !self.setting.operator_acts {
             return;
         }
+        if !plan.all_staged() && self.now.is_multiple_of(3) {
+            return self.edit(plan, plan.strategy.deadlines.clone());
+        }
         match self.random.between(0, 99) {
             0..=9 => self.says("pause", Command::PausePlan(PausePlan { plan: id })),
             10..=10 => self.says("cancel", Command::CancelPlan(CancelPlan { plan: id })),
@@ -132,11 +138,7 @@ impl World {
                 // Once more time, and once as before.
                 let mut deadlines = self.setting.strategy.deadlines.clone();
                 deadlines.verify.0 += 2_000 * (self.now % 2);
-                let edit = EditPlan {
-                    plan: id,
-                    deadlines,
-                };
-                self.says("edit", Command::EditPlan(edit));
+                self.edit(plan, deadlines);
             }
             13..=14 => self.says(
                 "rollback",
@@ -162,6 +164,26 @@ impl World {
             }
             _ => {}
         }
+    }
+
+    /// Every second time its release is fetched elsewhere, too, and now and then somebody tries another file.
+    fn edit(&mut self, plan: &Plan, deadlines: Deadlines) {
+        let moved = plan.release.as_ref().filter(|_| self.now % 4 < 2);
+        let source = moved.map(|release| Source {
+            url: format!("{}-mirror", release.url),
+            sha256: match self.now % 5 {
+                0 => Digest::of(b"another file"),
+                _ => release.sha256,
+            },
+        });
+        let what = source.as_ref().map_or("edit", |_| "edit the source");
+        let edit = EditPlan {
+            plan: plan.id,
+            deadlines,
+            source,
+            revision: Some(plan.revision),
+        };
+        self.says(what, Command::EditPlan(edit));
     }
 
     /// All databases restart, or one leaves the balancer for a while.

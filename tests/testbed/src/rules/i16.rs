@@ -48,11 +48,15 @@ pub fn check(tape: &Tape) -> Vec<String> {
                 let maker = written.actor.strip_prefix("token ").unwrap_or_default();
                 known.updates.insert(*plan, (maker, 1));
             }
-            Fact::PlanEdited { plan, .. } => {
-                known
-                    .updates
-                    .entry(*plan)
-                    .and_modify(|(_, revision)| *revision += 1);
+            Fact::PlanEdited {
+                plan, other_file, ..
+            } => {
+                known.updates.entry(*plan).and_modify(|(maker, revision)| {
+                    *revision += 1;
+                    if *other_file {
+                        *maker = written.actor.strip_prefix("token ").unwrap_or_default();
+                    }
+                });
             }
             Fact::PlanApproved { .. } => known.approvals.push(&written.fact),
             Fact::PlanStatus { plan, from, to, .. } if from == "Pending" && to == "InProgress" => {
@@ -202,6 +206,7 @@ mod tests {
             (
                 "edited",
                 then(Fact::PlanEdited {
+                    other_file: false,
                     plan: PLAN,
                     changes: Vec::new(),
                 }),

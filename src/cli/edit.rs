@@ -1,0 +1,136 @@
+//! `plan edit`, and `plan diff`: what was edited, or in what two plans differ.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use clap::Args;
+use serde::Serialize;
+use serde_json::{Map, Value, json};
+
+use super::args::Format;
+use super::exit::{Exit, Failure};
+use super::output::{self, Column, columns};
+use super::say::note;
+use super::strategy::{DeadlineArgs, given};
+use super::{Done, Session, plan};
+use crate::api::plan::PlanStatus;
+use crate::api::plans::{Edit, EditPlan, PlanWritten, Revisions, ShownPlan, Written};
+
+#[derive(Debug, Args)]
+pub struct EditArgs {
+    /// The live one where absent
+    plan: Option<String>,
+    /// Another place of the same file; hosts that still fetch it begin anew there
+    #[arg(long)]
+    url: Option<String>,
+    /// Of another file, until the plan is executed; it is your plan from then on
+    #[arg(long)]
+    sha256: Option<String>,
+    #[command(flatten)]
+    deadlines: DeadlineArgs,
+}
+
+#[derive(Serialize)]
+struct Differences<'a> {
+    plans: [&'a str; 2],
+    differences: &'a [Difference],
+}
+
+#[derive(Serialize)]
+struct Difference {
+    field: String,
+    first: Value,
+    second: Value,
+}
+
+const EDITS: &[Column<Edit>] = columns![Edit:
+    "REVISION" revision, "AT" at, "BY" by, "CHANGED" changes,
+];
+const DIFFERENCES: &[Column<Difference>] = &[
+    ("FIELD", |difference| difference.field.clone()),
+    ("FIRST → SECOND", from_to),
+];
+
+pub async fn edit(session: &Session, args: EditArgs) -> Done {
+    let is_given = |times: &Value| !times.as_object().is_none_or(Map::is_empty);
+    let body = EditPlan {
+        deadlines: Some(given(&args.deadlines)).filter(is_given),
+        binary_url: args.url,
+        sha256: args.sha256,
+    };
+    if body.deadlines.is_none() && body.binary_url.is_none() && body.sha256.is_none() {
+        let what = "say what is to change, as in `--url URL` or `--verify-deadline 10m`";
+        return Err(Failure::usage(what));
+    }
+    let path = format!("/plans/{}", plan::meant(session, args.plan).await?);
+    let answer: PlanWritten = session.client.patch(&path, &body).await?;
+    match &answer.plan {
+        // `status` says little of one that waits, and whoever edited it wants to see who must approve it now.
+        Written::Whole(plan) if plan.status == PlanStatus::Pending => {
+            plan::print_written(session, &answer);
+            Ok(Exit::Reached)
+        }
+        _ => plan::afterwards(session, &answer).await,
+    }
+}
+
+pub async fn edits(session: &Session, id: &str) -> Done {
+    let path = format!("/plans/{id}/revisions");
+    let answer: Revisions = session.client.get(&path).await?;
+    match session.globals.output {
+        Format::Table if answer.edits.is_empty() => note!("{id} is as it was made"),
+        format => output::rows(format, &answer, &answer.edits, EDITS),
+    }
+    output::note_age(answer.stale_ms);
+    Ok(Exit::Reached)
+}
+
+/// Of what was asked for, not of how they went.
+pub async fn compare(session: &Session, plans: [&str; 2]) -> Done {
+    let first = asked(session, plans[0]).await?;
+    let second = asked(session, plans[1]).await?;
+    let fields: BTreeSet<&String> = first.keys().chain(second.keys()).collect();
+    let compared = fields.into_iter().map(|field| Difference {
+        field: field.clone(),
+        first: first.get(field).cloned().unwrap_or_default(),
+        second: second.get(field).cloned().unwrap_or_default(),
+    });
+    let differences: &Vec<_> = &compared.filter(|one| one.first != one.second).collect();
+    let whole = Differences { plans, differences };
+    match session.globals.output {
+        Format::Table if differences.is_empty() => note!("both ask for the same"),
+        format => output::rows(format, &whole, differences, DIFFERENCES),
+    }
+    Ok(Exit::Reached)
+}
+
+async fn asked(session: &Session, id: &str) -> Result<BTreeMap<String, Value>, Failure> {
+    let ShownPlan { plan, .. } = session.client.get(&format!("/plans/{id}")).await?;
+    let whole = json!({
+        "kind": plan.kind,
+        "version": plan.version,
+        "url": plan.binary_url,
+        "sha256": plan.sha256,
+        "nodes": plan.asked_nodes.map_or(json!("all"), |names| json!(names)),
+        "back_up_data": plan.back_up_data,
+        "irreversible": plan.point_of_no_return.is_some(),
+        "strategy": plan.strategy,
+    });
+    let mut fields = BTreeMap::new();
+    flatten(String::new(), whole, &mut fields);
+    Ok(fields)
+}
+
+/// By their innermost names, as flags have them.
+fn flatten(name: String, value: Value, into: &mut BTreeMap<String, Value>) {
+    match value {
+        Value::Object(inner) => inner
+            .into_iter()
+            .for_each(|(name, value)| flatten(name, value, into)),
+        value => drop(into.insert(name, value)),
+    }
+}
+
+fn from_to(difference: &Difference) -> String {
+    let Difference { first, second, .. } = difference;
+    format!("{} → {}", output::cell(first), output::cell(second))
+}

@@ -1,0 +1,114 @@
+//! What may be rolled here, and when that happens without anybody typing it.
+
+use std::collections::BTreeSet;
+
+use clap::Subcommand;
+
+use super::args::Format;
+use super::exit::{Exit, Failure};
+use super::output::{self, Column, columns};
+use super::say::note;
+use super::status::wrapped;
+use super::{Done, Session};
+use crate::api;
+use crate::api::policies::{ActivationPolicy, Evaluate, ShownPolicy};
+use crate::api::releases::{Activation, ActivationDecision, Releases};
+use crate::journal::words::scheduled;
+
+const ACTIVATION: &str = "/policies/activation/cluster";
+
+#[derive(Debug, Subcommand)]
+pub enum Verbs {
+    /// What may be rolled, and when that happens by itself
+    #[command(subcommand)]
+    Policy(PolicyVerb),
+}
+
+#[derive(Debug, Subcommand)]
+pub enum PolicyVerb {
+    /// The rules of the whole cluster; `scope list` has those of scopes
+    Get,
+    /// Let the newest signed release be rolled by itself, and a revoked one taken back, while every node is well
+    Set {
+        /// Days and hours in UTC, as in `sat,sun 02:00-04:00`; `daily 00:00-00:00` is always; or `never`
+        #[arg(long, value_name = "HOURS")]
+        window: String,
+        /// Also releases that are signed for clusters of this cohort; several times for several, none where absent
+        #[arg(long)]
+        cohort: Vec<String>,
+    },
+    /// Whether a signed release would be rolled by itself now, with every reason; exit code 3: not now
+    Evaluate { version: String },
+}
+
+const POLICY: &[Column<ShownPolicy>] = columns![ShownPolicy:
+    "by itself" activation as when, "signed by" repository as signed, "approvals" approvals,
+    "URLs allowed" url_allow,
+];
+
+pub async fn run(session: &Session, Verbs::Policy(verb): Verbs) -> Done {
+    let (client, format) = (&session.client, session.globals.output);
+    match verb {
+        PolicyVerb::Get => {
+            let answer: ShownPolicy = client.get(ACTIVATION).await?;
+            output::fields(format, &answer, &answer, POLICY);
+            output::note_age(answer.stale_ms);
+        }
+        PolicyVerb::Set { window, cohort } => set(session, &window, cohort).await?,
+        PolicyVerb::Evaluate { version } => {
+            let body = Evaluate { version };
+            let answer: Activation = client.preview("/policies/evaluate", &body).await?;
+            match format {
+                Format::Table => output::line(&format!("rolled by itself: {}", by_itself(&answer))),
+                Format::Name => output::line(&output::cell(&answer.decision)),
+                format => output::document(format, &answer),
+            }
+            if answer.decision != ActivationDecision::Allow {
+                return Ok(Exit::Refused);
+            }
+        }
+    }
+    Ok(Exit::Reached)
+}
+
+async fn set(session: &Session, window: &str, cohort: Vec<String>) -> Result<(), Failure> {
+    let client = &session.client;
+    let window = match window {
+        "never" => None,
+        window => Some(window.parse().map_err(Failure::usage)?),
+    };
+    let cohorts = cohort.into_iter().collect();
+    let body = ActivationPolicy { window, cohorts };
+    if !body.cohorts.is_empty() {
+        let known: Releases = client.get("/releases").await?;
+        let releases = known.releases.into_iter();
+        let signed_for: BTreeSet<String> = releases.filter_map(|release| release.cohort).collect();
+        for cohort in body.cohorts.difference(&signed_for) {
+            note!("careful: no release is signed for {cohort:?} yet");
+        }
+    }
+    client.put::<api::Done>(ACTIVATION, &body).await?;
+    note!("{}", when(&body));
+    Ok(())
+}
+
+fn when(policy: &ActivationPolicy) -> String {
+    scheduled(policy.window.as_ref(), &policy.cohorts)
+}
+
+fn signed(repository: &Option<String>) -> String {
+    let nobody = || "nobody: releases need no signature".to_owned();
+    repository.clone().unwrap_or_else(nobody)
+}
+
+pub fn by_itself(activation: &Activation) -> String {
+    let word = match activation.decision {
+        ActivationDecision::Allow => "now",
+        ActivationDecision::Defer => "later",
+        ActivationDecision::Deny => "no",
+    };
+    let reasons = activation.reasons.iter();
+    let lines = reasons
+        .flat_map(|reason| wrapped(&format!("- {}", reason.detail), output::FIELD_WIDTH, "  "));
+    lines.fold(word.to_owned(), |text, line| text + "\n" + &line)
+}

@@ -1,0 +1,41 @@
+//! What people say of a node, to choose nodes by: `role=replica`.
+
+use std::fmt;
+use std::str::FromStr;
+
+use crate::base::ids::NodeName;
+use crate::base::text::{described_as_text, serde_as_text};
+
+/// Both are written as nodes are named.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Label {
+    pub key: NodeName,
+    pub value: NodeName,
+}
+
+serde_as_text!(Label);
+described_as_text!(
+    Label,
+    "^[a-z0-9][a-z0-9-]{0,62}=[a-z0-9][a-z0-9-]{0,62}$",
+    "role=replica",
+    "A key and its value."
+);
+
+impl FromStr for Label {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let read = || {
+            let (key, value) = text.split_once('=')?;
+            let (key, value) = (key.parse().ok()?, value.parse().ok()?);
+            Some(Self { key, value })
+        };
+        read().ok_or("a label is KEY=VALUE in small letters, digits and dashes, as in role=replica")
+    }
+}
+
+impl fmt::Display for Label {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}={}", self.key, self.value)
+    }
+}

@@ -1,0 +1,56 @@
+//! What the cluster does about releases without being asked. A scope's own say is part of the scope.
+
+use super::brought::release_version;
+use super::call::Call;
+use super::error::Problem;
+use super::kind::Kind;
+use super::releases;
+use super::route::routes;
+use crate::api::Done;
+use crate::api::policies::{ActivationPolicy, Evaluate, ShownPolicy};
+use crate::api::releases::Activation;
+use crate::machine::approvals;
+use crate::machine::commands::ScheduleRolls;
+use crate::machine::refusal::Refusal;
+
+routes! {
+    GET "/policies/activation/cluster" Viewer "What may be rolled, and when that happens by itself" show;
+    PUT "/policies/activation/cluster" Admin "Let new releases be rolled by themselves" set;
+    POST "/policies/evaluate" Viewer "Whether a release would be rolled by itself now, with every reason" evaluate;
+}
+
+async fn show(call: Call) -> Result<ShownPolicy, Problem> {
+    let reading = call.read().await?;
+    let state = &reading.state;
+    let repository = state.repositories.get(&());
+    let activation = repository.map(|repository| ActivationPolicy {
+        window: repository.window.clone(),
+        cohorts: repository.cohorts.clone(),
+    });
+    let cluster = state.head.cluster.as_ref();
+    let url_allow = cluster.map(|cluster| cluster.settings.url_allow.clone());
+    Ok(ShownPolicy {
+        activation: activation.unwrap_or_default(),
+        repository: repository.map(|repository| repository.url.clone()),
+        approvals: approvals::needed(state),
+        url_allow: url_allow.unwrap_or_default(),
+        stale_ms: reading.stale_ms,
+    })
+}
+
+async fn set(call: Call, body: ActivationPolicy) -> Result<Done, Problem> {
+    let ActivationPolicy { window, cohorts } = body;
+    Ok(call.submit(ScheduleRolls { window, cohorts }).await?.into())
+}
+
+async fn evaluate(call: Call, body: Evaluate) -> Result<Activation, Problem> {
+    let version = release_version(&body.version)?.to_string();
+    let known = releases::list(call).await?;
+    known.url.as_ref().ok_or(Refusal::NoRepository)?;
+    let unknown = || {
+        Kind::ReleaseRefused
+            .problem(format!("{version} is no signed release"))
+            .help("`aegis-updates release list` shows them")
+    };
+    Ok(known.find(&version).ok_or_else(unknown)?.activation)
+}
