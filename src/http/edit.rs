@@ -114,8 +114,10 @@ async fn check_reached(call: &Call, plan: &Plan, release: &Release) -> Result<()
         strategy: plan.strategy.clone(),
     };
     let waves = call.api.core.preview(spec).await?.waves;
-    let errors = waves.into_iter().flatten().map(|node| node.artifact_error);
-    let errors: Option<Vec<String>> = errors.collect();
+    // A host that is silent says neither yes nor no.
+    let nodes = waves.into_iter().flatten();
+    let looked = nodes.filter(|node| node.disk_free_bytes.is_some());
+    let errors: Option<Vec<String>> = looked.map(|node| node.artifact_error).collect();
     match errors.as_deref() {
         Some([why, ..]) => Err(Kind::ArtifactRefused
             .problem(format!("no host can get it there: {why}"))
