@@ -114,6 +114,7 @@ pub struct Edit {
     /// That the plan had afterwards.
     pub revision: u64,
     pub by: String,
+    pub reason: Option<String>,
     pub at: Option<String>,
     /// As in `verify 2m → 10m`.
     pub changes: Vec<String>,

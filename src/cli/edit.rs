@@ -8,12 +8,14 @@ use serde_json::{Map, Value, json};
 
 use super::args::Format;
 use super::exit::{Exit, Failure};
-use super::output::{self, Column, columns};
+use super::output::{self, Column};
 use super::say::note;
 use super::strategy::{DeadlineArgs, given};
 use super::{Done, Session, plan};
 use crate::api::plan::PlanStatus;
 use crate::api::plans::{Edit, EditPlan, PlanWritten, Revisions, ShownPlan, Written};
+use crate::journal::record::who;
+use crate::journal::words::because;
 
 #[derive(Debug, Args)]
 pub struct EditArgs {
@@ -42,8 +44,13 @@ struct Difference {
     second: Value,
 }
 
-const EDITS: &[Column<Edit>] = columns![Edit:
-    "REVISION" revision, "AT" at, "BY" by, "CHANGED" changes,
+const EDITS: &[Column<Edit>] = &[
+    ("REVISION", |edit| edit.revision.to_string()),
+    ("AT", |edit| output::cell(&edit.at)),
+    ("BY", |edit| who(&edit.by).to_owned()),
+    ("CHANGED", |edit| {
+        edit.changes.join("\n") + &because(&edit.reason)
+    }),
 ];
 const DIFFERENCES: &[Column<Difference>] = &[
     ("FIELD", |difference| difference.field.clone()),
@@ -62,7 +69,16 @@ pub async fn edit(session: &Session, args: EditArgs) -> Done {
         return Err(Failure::usage(what));
     }
     let path = format!("/plans/{}", plan::meant(session, args.plan).await?);
+    let revisions = format!("{path}/revisions");
+    let before: Revisions = session.client.get(&revisions).await?;
     let answer: PlanWritten = session.client.patch(&path, &body).await?;
+    // It is done, whether or not that can be read.
+    if let Ok(Revisions { edits, .. }) = session.client.get(&revisions).await {
+        match edits.last().filter(|edit| edit.revision > before.revision) {
+            Some(edit) => note!("edited: {}", edit.changes.join(", ")),
+            None => note!("it was so already"),
+        }
+    }
     match &answer.plan {
         // `status` says little of one that waits, and whoever edited it wants to see who must approve it now.
         Written::Whole(plan) if plan.status == PlanStatus::Pending => {

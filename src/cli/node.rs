@@ -159,12 +159,14 @@ async fn label(session: &Session, node: Option<String>, words: &[String]) -> Res
     const LABELS: &[Column<Node>] = columns![Node: "NODE" node, "LABELS" labels,];
     let mut body = LabelNode::default();
     for word in words {
-        match word.strip_suffix('-').and_then(|key| key.parse().ok()) {
-            Some(key) => body.remove.push(key),
-            None => body.set.push(
-                word.parse()
-                    .map_err(|why| Failure::usage(format!("`{word}`: {why}")))?,
-            ),
+        let wrong = |why| Failure::usage(format!("`{word}`: {why}"));
+        match (word.strip_suffix('-'), word.contains('=')) {
+            (Some(key), _) => {
+                let malformed = |_| wrong("a label is taken away by its key alone, as in role-");
+                body.remove.push(key.parse().map_err(malformed)?);
+            }
+            (None, true) => body.set.push(word.parse().map_err(wrong)?),
+            (None, false) => return Err(wrong("name one node, then labels as in role=replica")),
         }
     }
     let (client, format) = (&session.client, session.globals.output);
@@ -175,7 +177,10 @@ async fn label(session: &Session, node: Option<String>, words: &[String]) -> Res
     };
     if !words.is_empty() {
         let path = format!("/nodes/{node}/labels");
-        client.post::<api::Done>(&path, &body).await?;
+        let api::Done { changed } = client.post(&path, &body).await?;
+        if !changed {
+            note!("it was so already");
+        }
     }
     let answer: ShownNode = client.get(&format!("/nodes/{node}")).await?;
     output::rows(format, &answer, std::slice::from_ref(&answer.node), LABELS);

@@ -113,7 +113,7 @@ pub enum PlanVerb {
         /// The newest where absent
         plan: Option<String>,
     },
-    /// Cancel a live plan, and roll another release in its place
+    /// Cancel a plan, and roll another release to its nodes, in the same way unless you say otherwise
     Supersede {
         plan: PlanId,
         #[command(flatten)]
@@ -135,6 +135,9 @@ pub struct ExecuteArgs {
     /// Follow it to its end
     #[arg(long)]
     watch: bool,
+    /// As without it; for those who type it with `roll`
+    #[arg(long, hide = true, conflicts_with = "watch")]
+    detach: bool,
 }
 
 /// Of more, only those of which there is something to say.

@@ -13,10 +13,10 @@ use super::restart::{RestartArgs, restart};
 use super::rollback::{self, RollbackArgs};
 use super::say::note;
 use super::status::{WIDTH, wrapped};
-use super::strategy::{ReleaseStrategyArgs, given};
+use super::strategy::{ReleaseStrategyArgs, given, inherited};
 use super::{Done, Session, approval, confirm, plan, sent, watch};
 use crate::api::Nothing;
-use crate::api::plan::PlanStatus;
+use crate::api::plan::{Plan, PlanStatus};
 use crate::api::plans::{CreatePlan, Execute, PlanWritten, Preview, ShownPlan, Written};
 use crate::api::summary::{Summary, Verdict};
 use crate::base::duration::told;
@@ -121,11 +121,45 @@ pub(super) async fn of_scope(session: &Session, scope: NodeName, mut args: RollA
     roll(session, args).await
 }
 
-/// `roll --instead`, of this plan.
-pub(super) async fn supersede(session: &Session, plan: PlanId, release: Release) -> Done {
-    let body = release.asked(session).await?;
-    make_way(session, Some(plan), &body).await?;
+/// Another release in the place of this plan's: for its nodes and in its way, where nothing else is said.
+pub(super) async fn supersede(session: &Session, id: PlanId, release: Release) -> Done {
+    let ShownPlan { plan, .. } = session.client.get(&format!("/plans/{id}")).await?;
+    let mut body = release.asked(session).await?;
+    if plan.kind == Kind::Update {
+        if body.nodes.is_none() && body.scope.is_none() && body.labels.is_empty() {
+            body.nodes = asked_nodes(&plan);
+        }
+        let mut before = plan.strategy.clone();
+        // Its backups are made, and a node that it has broken could make none.
+        before.snapshot &= plan.snapshot.is_none();
+        body.strategy = body.strategy.map(|typed| inherited(&before, typed));
+    }
+    if plan.status == PlanStatus::Pending {
+        check_successor(session, id, &body).await?;
+        confirm::agree(session, &format!("Cancel {id}, which has not begun?"))?;
+        let path = format!("/plans/{id}/cancel");
+        let _: PlanWritten = session.client.post(&path, &Nothing {}).await?;
+    } else {
+        make_way(session, Some(id), &body).await?;
+    }
     update(session, body, false).await
+}
+
+fn asked_nodes(plan: &Plan) -> Option<Vec<String>> {
+    let names = plan.asked_nodes.as_ref()?;
+    Some(names.iter().map(ToString::to_string).collect())
+}
+
+/// What is wrong with the new one is found out before anything is cancelled.
+async fn check_successor(session: &Session, id: PlanId, body: &CreatePlan) -> Result<(), Failure> {
+    let mut preview: Preview = session.client.preview("/plans/preview", body).await?;
+    preview
+        .refused
+        .take_if(|refused| refused.code == "plan_live");
+    match problems(&preview).first() {
+        Some(problem) => Err(Failure::NotConfirmed(format!("{id} goes on\n  {problem}"))),
+        None => Ok(()),
+    }
 }
 
 /// An update that has ended is rolled again as it was asked for. Nodes that run its release are left alone.
@@ -136,9 +170,7 @@ pub(super) async fn go_on(session: &Session, id: &str) -> Done {
             "{id} is no update that has ended; a paused plan goes on with `aegis-updates plan resume`"
         )));
     }
-    let nodes = plan
-        .asked_nodes
-        .map(|names| names.iter().map(ToString::to_string).collect());
+    let nodes = asked_nodes(&plan);
     let body = CreatePlan {
         version: plan.version,
         // A query is not shown; the cluster finds the whole URL by the version.
@@ -174,14 +206,7 @@ async fn make_way(
         return Err(Failure::usage(what));
     }
     let id = named.unwrap_or(running.plan);
-    // What is wrong with the new one is found out before anything is cancelled.
-    let mut preview: Preview = session.client.preview("/plans/preview", body).await?;
-    preview
-        .refused
-        .take_if(|refused| refused.code == "plan_live");
-    if let Some(problem) = problems(&preview).first() {
-        return Err(Failure::NotConfirmed(format!("{id} goes on\n  {problem}")));
-    }
+    check_successor(session, id, body).await?;
     if summary.verdict == Verdict::Maintenance {
         let what = format!(
             "somebody works on a host ({}); once that is done: `aegis-updates node undrain NODE`",

@@ -1,7 +1,7 @@
 //! Scopes: groups of nodes that are rolled on their own.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
 
@@ -12,10 +12,14 @@ use super::roll::{self, RollArgs};
 use super::say::note;
 use super::{Done, Session, approval, journal, records, rollback};
 use crate::api;
-use crate::api::plans::ShownPlan;
+use crate::api::plan::{Plan, PlanStatus};
+use crate::api::plans::Plans;
 use crate::api::scopes::{KeepScope, Scope, Scopes, ShownScope};
-use crate::base::ids::{NodeName, PlanId};
+use crate::api::when::wall_ms;
+use crate::base::ids::NodeName;
 use crate::base::text::few;
+use crate::machine::standing::{Residency, Transition};
+use crate::plans::spec::Kind;
 use crate::scopes::RollbackPreference;
 
 #[derive(Debug, Subcommand)]
@@ -68,13 +72,13 @@ pub enum ScopeVerb {
 }
 
 const SCOPES: &[Column<Scope>] = columns![Scope:
-    "SCOPE" name, "NODES" nodes, "RUNS" versions, "NOW" transition, "APPROVERS" approvers,
+    "SCOPE" name, "NODES" nodes, "RUNS" versions, "NOW" transition as doing, "APPROVERS" approvers,
     "ROLLBACK" rollback,
 ];
 const SCOPE: &[Column<Scope>] = columns![Scope:
-    "scope" name, "kind" kind, "nodes" nodes, "approvers" approvers, "rollback" rollback,
-    "runs" versions, "newest update" plan,
-    "residency" residency, "transition" transition, "failure" failure, "partition required" partition_required,
+    "scope" name, "nodes" nodes, "approvers" approvers, "rollback" rollback, "runs" versions,
+    "plan" plan, "its release runs" residency as spread, "now" transition as doing,
+    "failure" failure, "hard fork" partition_required,
 ];
 
 pub async fn run(session: &Session, Verbs::Scope(verb): Verbs) -> Done {
@@ -91,10 +95,7 @@ pub async fn run(session: &Session, Verbs::Scope(verb): Verbs) -> Done {
             output::note_age(stale_ms);
         }
         ScopeVerb::Cutover { name, roll } => return roll::of_scope(session, name, *roll).await,
-        ScopeVerb::Approve { name, key } => {
-            let plan = update(session, &name).await?.to_string();
-            return approval::approve(session, &plan, &key).await;
-        }
+        ScopeVerb::Approve { name, key } => return approve(session, &name, &key).await,
         ScopeVerb::Rollback { name } => return take_back(session, &name).await,
         ScopeVerb::Partitions { name } => partitions(session, &name).await?,
         ScopeVerb::Set {
@@ -130,18 +131,47 @@ pub async fn run(session: &Session, Verbs::Scope(verb): Verbs) -> Done {
     Ok(Exit::Reached)
 }
 
-/// The newest of its nodes.
-async fn update(session: &Session, name: &NodeName) -> Result<PlanId, Failure> {
+/// The scope, and the updates that are for any of its nodes, newest first.
+async fn updates(session: &Session, name: &NodeName) -> Result<(Scope, Vec<Plan>), Failure> {
     let ShownScope { scope, .. } = session.client.get(&format!("/scopes/{name}")).await?;
-    let none = || Failure::usage(format!("no update was made for the nodes of {name} yet"));
-    scope.plan.ok_or_else(none)
+    let Plans { mut plans, .. } = session.client.get("/plans").await?;
+    plans.retain(|plan| {
+        let names = plan.asked_nodes.as_ref();
+        plan.kind == Kind::Update && names.is_none_or(|names| !names.is_disjoint(&scope.nodes))
+    });
+    Ok((scope, plans))
+}
+
+/// The newest that has begun.
+async fn begun(session: &Session, name: &NodeName) -> Result<(Scope, Plan), Failure> {
+    let (scope, plans) = updates(session, name).await?;
+    let begun = plans.into_iter().filter(|plan| plan.executed_at.is_some());
+    let newest = begun.max_by_key(|plan| plan.executed_at.as_deref().and_then(wall_ms));
+    let none = || Failure::usage(format!("no update has begun on the nodes of {name} yet"));
+    Ok((scope, newest.ok_or_else(none)?))
+}
+
+/// Nobody signs what was guessed.
+async fn approve(session: &Session, name: &NodeName, key: &Path) -> Done {
+    let (_, plans) = updates(session, name).await?;
+    let waiting = plans
+        .iter()
+        .filter(|plan| plan.status == PlanStatus::Pending);
+    let waiting: Vec<String> = waiting.map(|plan| plan.id.to_string()).collect();
+    match &waiting[..] {
+        [only] => approval::approve(session, only, key).await,
+        [] => Err(Failure::usage(format!("no update waits in {name}"))),
+        several => Err(Failure::usage(format!(
+            "{} wait in {name}, say which: `aegis-updates plan approve PLAN --key FILE`",
+            few(several)
+        ))),
+    }
 }
 
 /// Whoever names a scope means no other node.
 async fn take_back(session: &Session, name: &NodeName) -> Done {
-    let id = update(session, name).await?;
-    let ShownScope { scope, .. } = session.client.get(&format!("/scopes/{name}")).await?;
-    let ShownPlan { plan, .. } = session.client.get(&format!("/plans/{id}")).await?;
+    let (scope, plan) = begun(session, name).await?;
+    let id = plan.id;
     let others = plan.nodes.iter().map(|node| &node.node);
     let others = others.filter(|node| !scope.nodes.contains(node));
     let others: Vec<&str> = others.map(NodeName::as_str).collect();
@@ -155,7 +185,7 @@ async fn take_back(session: &Session, name: &NodeName) -> Done {
 }
 
 async fn partitions(session: &Session, name: &NodeName) -> Result<(), Failure> {
-    let id = update(session, name).await?;
+    let id = begun(session, name).await?.1.id;
     let mut found = journal::of_plan(session, id).await?;
     let is_meant = |fact: &str| matches!(fact, "cut_off" | "heard_again");
     found.records.retain(|record| is_meant(&record.fact.name));
@@ -165,4 +195,23 @@ async fn partitions(session: &Session, name: &NodeName) -> Result<(), Failure> {
         format => output::rows(format, &found, &found.records, records::PLACES),
     }
     Ok(())
+}
+
+fn spread(residency: &Residency) -> String {
+    let words = match residency {
+        Residency::LegacyOnly => "on none of its nodes",
+        Residency::Coexisting => "on some of its nodes",
+        Residency::TargetOnly => "on all its nodes",
+    };
+    words.to_owned()
+}
+
+fn doing(transition: &Transition) -> String {
+    let words = match transition {
+        Transition::Idle => "at rest",
+        Transition::AwaitingCutover => "a plan waits",
+        Transition::CuttingOver => "updating",
+        Transition::RollingBack => "going back",
+    };
+    words.to_owned()
 }

@@ -139,6 +139,36 @@ pub fn given(flags: &impl Serialize) -> Value {
     without_absent(serde_json::to_value(flags).unwrap_or_default())
 }
 
+/// The strategy of another plan, under what was `typed`. What was allowed for its release is not for the next, and of a
+/// hard fork only the times fit any other.
+pub fn inherited(before: &Strategy, typed: Value) -> Value {
+    let kept = match before.hard_fork {
+        true => Strategy {
+            deadlines: before.deadlines.clone(),
+            ..Strategy::default()
+        },
+        false => Strategy {
+            allow_downgrade: false,
+            allow_drift: false,
+            ..before.clone()
+        },
+    };
+    let mut whole = given(&kept);
+    lay_over(&mut whole, typed);
+    whole
+}
+
+fn lay_over(whole: &mut Value, typed: Value) {
+    match (whole, typed) {
+        (Value::Object(whole), Value::Object(typed)) => {
+            for (name, value) in typed {
+                lay_over(whole.entry(name).or_insert(Value::Null), value);
+            }
+        }
+        (whole, typed) => *whole = typed,
+    }
+}
+
 /// No flag, no field.
 fn without_absent(value: Value) -> Value {
     let Value::Object(fields) = value else {
@@ -159,7 +189,7 @@ mod tests {
     use clap::Parser;
     use serde_json::json;
 
-    use super::{ReleaseStrategyArgs, given};
+    use super::{ReleaseStrategyArgs, given, inherited};
     use crate::plans::strategy::{OnNodeFailure, Strategy};
 
     #[derive(Parser)]
@@ -192,6 +222,18 @@ mod tests {
         let deadlines = (asked.deadlines.soak.0, asked.deadlines.drain.0);
         assert_eq!(deadlines, (5_000, 7_000));
         assert!(asked.allow_downtime && !asked.allow_downgrade);
+    }
+
+    #[test]
+    fn a_successor_goes_the_same_way_but_for_what_is_typed_and_what_was_allowed_once() {
+        let before = strategy(&["--soak", "5s", "--canary", "1", "--allow-downgrade"]);
+        let typed = json!({ "deadlines": { "stop": "9s" } });
+        let next = |before| serde_json::from_value::<Strategy>(inherited(before, typed.clone()));
+        let times = ["--soak", "5s", "--stop-timeout", "9s"];
+        let expected = strategy(&[&times[..], &["--canary", "1"]].concat());
+        assert_eq!(next(&before).unwrap(), expected);
+        let fork = strategy(&["--soak", "5s", "--hard-fork"]).completed();
+        assert_eq!(next(&fork).unwrap(), strategy(&times));
     }
 
     /// Every flag has a field: what is left over would be refused.

@@ -85,8 +85,12 @@ pub async fn run(session: &Session, Verbs::Token(verb): Verbs) -> Done {
             output::note_age(answer.stale_ms);
         }
         TokenVerb::Rotate { id, ttl } => {
+            let Tokens { tokens, .. } = client.get("/tokens").await?;
             let question = format!("Whoever uses {id} needs the new secret at once. Go on?");
-            confirm::agree(session, &question)?;
+            // Of one that there is not, the cluster says so.
+            if tokens.iter().any(|token| token.id == id) {
+                confirm::agree(session, &question)?;
+            }
             let ttl = ttl.map(|ttl| ttl.to_string());
             let path = format!("/tokens/{id}/rotate");
             print_secret(session, &client.post(&path, &Lasting { ttl }).await?);

@@ -26,7 +26,7 @@ pub fn next(state: &State, view: &ClusterView, plan: &Plan) -> Decision {
             Status::Pending | Status::Staging => {
                 let for_ms = state.run_ms().saturating_sub(progress.since_run_ms);
                 waits.push(match is_heard(view, name) {
-                    true => waiting::staging(name).since(for_ms),
+                    true => waiting::staging(plan, name, for_ms),
                     false => silent(state, view, plan, name),
                 });
             }

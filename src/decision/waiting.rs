@@ -74,9 +74,17 @@ pub fn new_settings(nodes: &[&str]) -> Wait {
     )
 }
 
-pub fn staging(node: &NodeName) -> Wait {
-    Wait::passing("staging", node, format!("{node} fetches the release"))
+pub fn staging(plan: &Plan, node: &NodeName, for_ms: u64) -> Wait {
+    /// Most releases have arrived by then.
+    const USUAL_MS: u64 = 20_000;
+    let wait = Wait::passing("staging", node, format!("{node} fetches the release"))
         .then("the first node is updated when every node has it")
+        .since(for_ms);
+    let elsewhere = format!("aegis-updates plan edit {} --url URL", plan.id);
+    match plan.is_update() && for_ms > USUAL_MS {
+        true => wait.help("to fetch it from a faster place", elsewhere),
+        false => wait,
+    }
 }
 
 /// What a node does that a plan has taken out of service.

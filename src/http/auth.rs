@@ -89,7 +89,9 @@ fn holder(hash: &Digest, state: &State, now_wall_ms: u64) -> Result<Principal, P
             role: *role,
         }),
         // A join token opens the member listener's door and no other.
-        Some(_) | None => Err(unauthorized("the token is unknown")),
+        Some(_) | None => Err(unauthorized(
+            "the token is unknown, or has got a new secret",
+        )),
     }
 }
 

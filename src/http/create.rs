@@ -105,7 +105,7 @@ async fn chosen(call: &Call, body: &CreatePlan) -> Result<Option<BTreeSet<NodeNa
         return Ok(named);
     }
     let state = call.read().await?.state;
-    let mut labelled = BTreeSet::new();
+    let (mut labelled, is_all) = (BTreeSet::new(), named.is_none());
     for name in named.unwrap_or_else(|| state.nodes.keys().cloned().collect()) {
         let has = state.node(&name)?.labels();
         if body.labels.iter().all(|label| has.contains(label)) {
@@ -114,7 +114,12 @@ async fn chosen(call: &Call, body: &CreatePlan) -> Result<Option<BTreeSet<NodeNa
     }
     if labelled.is_empty() {
         let labels: Vec<String> = body.labels.iter().map(ToString::to_string).collect();
-        let labels = few(&labels);
+        let among = if is_all {
+            ""
+        } else {
+            " among those that were named"
+        };
+        let labels = format!("{}{among}", few(&labels));
         return Err(Refusal::NoneLabelled { labels }.into());
     }
     Ok(Some(labelled))

@@ -133,6 +133,7 @@ async fn revisions(call: Call) -> Result<Revisions, Problem> {
     let edits = plan.edits.iter().map(|edit| Edit {
         revision: edit.revision,
         by: edit.by.clone(),
+        reason: edit.reason.clone(),
         at: rfc3339(edit.wall_ms),
         changes: edit.changes.clone(),
     });

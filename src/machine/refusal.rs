@@ -123,7 +123,7 @@ refusals! {
     #[error("plan {plan} has not ended")]
     PlanLive { plan: PlanId } = "plan_live", Conflict, Client,
         "`aegis-updates status` says what it does, and how to end it";
-    #[error("plan {plan} is {status}: {event} is not possible")]
+    #[error("plan {plan} is {status}, and cannot {event}")]
     WrongStatus { plan: PlanId, status: String, event: String } = "wrong_status", Conflict, Client,
         "`aegis-updates plan show {plan}` tells its status and what can be done next";
     #[error("node {node} is {status}, and cannot {event}")]
@@ -247,7 +247,7 @@ refusals! {
         "start the newer daemon on the members it names";
     #[error("the cluster trusts no release repository")]
     NoRepository = "no_repository", Conflict, Client,
-        "`aegis-updates release trust ROOT --at URL` names one, with `--copy COPY` where no web server is reached; or roll with `--url`";
+        "`aegis-updates release trust ROOT --at URL` names one, with `--copy COPY` where no web server is reached; without one, releases are rolled only by hand, with `--url`";
     #[error("the repository's metadata has {size} bytes, and {limit} are taken")]
     MetadataTooLarge { size: usize, limit: usize } = "metadata_too_large", Unprocessable, Client,
         "take old releases out of the repository";

@@ -7,6 +7,7 @@ pub struct Edit {
     /// That the plan had afterwards.
     pub revision: u64,
     pub by: String,
+    pub reason: Option<String>,
     pub wall_ms: u64,
     /// As in `verify 2m → 10m`.
     pub changes: Vec<String>,

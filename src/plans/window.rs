@@ -68,7 +68,11 @@ impl FromStr for Window {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = || format!("`{text}` is no window; give one as in `sat,sun 02:00-04:00`");
+        let wrong = || {
+            format!(
+                "`{text}` is no window; give one as in `daily 02:00-04:00` or `sat,sun 02:00-04:00`"
+            )
+        };
         let (days, hours) = text.trim().split_once(' ').ok_or_else(wrong)?;
         let (begins, ends) = hours.trim().split_once('-').ok_or_else(wrong)?;
         let named = |day: &str| match day.to_ascii_lowercase().as_str() {

@@ -62,7 +62,7 @@ pub enum Reason {
     #[error("every node runs it already")]
     Active,
     /// Each release is tried once.
-    #[error("plan {0} was for it already")]
+    #[error("it is tried once, and plan {0} is for it")]
     Planned(PlanId),
     #[error("plan {0} is live")]
     Live(PlanId),

@@ -99,3 +99,30 @@ async fn a_scope_is_cut_over_and_taken_back_by_its_name() {
     assert_eq!(text.lines().count(), 2, "{text}");
     assert!(text.contains("n2 → n1, n2"), "{text}");
 }
+
+/// It was for one node, and in haste; so is the one that takes its place.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_plan_that_is_superseded_hands_on_its_nodes_and_times() {
+    let cluster = stage::cluster().await;
+    let observer = stage::observe(&cluster).await;
+    stage::all_healthy(&cluster, &observer).await;
+    let published = cluster.publish(&Recipe::sound("1.1.0"), "server").await;
+    let (release, url) = published.unwrap();
+    let wrong = "ab".repeat(32);
+    let create = ["plan", "create", "1.1.0", "--url", &url, "--nodes", "n2"];
+    let create = [&create[..], &["--sha256", &wrong], &HASTE[..]].concat();
+    told(&cluster, "n1", &create).await;
+    told(&cluster, "n1", &["scope", "set", "search", "--nodes", "n2"]).await;
+    let (_, text) = said(&cluster, &["scope", "approve", "search", "--key", "none"]).await;
+    assert!(
+        text.contains("p-1, by ") && text.contains("Approve it?"),
+        "{text}"
+    );
+    let supersede = ["--yes", "plan", "supersede", "p-1", "1.1.0", "--url", &url];
+    let supersede = [&supersede[..], &["--sha256", &release.sha256]].concat();
+    told(&cluster, "n1", &supersede).await;
+    let (_, text) = said(&cluster, &["plan", "diff", "p-1", "p-2", "-o", "name"]).await;
+    assert_eq!(text, "sha256\n");
+    let first = cluster.api.get("/plans/p-1", PATIENCE).await.unwrap();
+    assert_eq!(first["plan"]["status"], "Cancelled");
+}

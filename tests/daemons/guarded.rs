@@ -85,8 +85,13 @@ async fn a_program_follows_the_journal_and_approves_for_its_scope() {
     assert!(!journal.contains("token ci created"), "{journal}");
     let scope = ends(&cluster, 0, "scope show payments").await;
     assert!(
-        scope.contains("kind authority") && scope.contains("runs 1.1.0"),
+        scope.contains("a plan waits") && scope.contains("runs 1.1.0"),
         "{scope}"
+    );
+    let said = ends(&cluster, 0, "scope partitions payments").await;
+    assert!(
+        said.contains("during p-2"),
+        "not the one that waits: {said}"
     );
 }
 

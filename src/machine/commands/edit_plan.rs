@@ -91,6 +91,7 @@ impl Apply for EditPlan {
         plan.edits.push(Edit {
             revision: plan.revision + 1,
             by,
+            reason: context.reason.map(str::to_owned),
             wall_ms,
             changes: changes.clone(),
         });
