@@ -3,6 +3,8 @@
 // Floors in order, so kept from being sorted. What a user of the library needs is public; the rest only for tests, and
 // rustc then names what nobody uses.
 #[cfg(not(feature = "testing"))]
+// Else `cargo xtask mutants` finds a room twice.
+#[cfg_attr(false, mutants::skip)]
 mod base;
 #[cfg(feature = "testing")]
 pub mod base;
@@ -50,16 +52,19 @@ mod journal;
 pub mod journal;
 
 #[cfg(not(feature = "testing"))]
+#[cfg_attr(false, mutants::skip)]
 mod machine;
 #[cfg(feature = "testing")]
 pub mod machine;
 
 #[cfg(not(feature = "testing"))]
+#[cfg_attr(false, mutants::skip)]
 mod decision;
 #[cfg(feature = "testing")]
 pub mod decision;
 
 #[cfg(not(feature = "testing"))]
+#[cfg_attr(false, mutants::skip)]
 mod agent;
 #[cfg(feature = "testing")]
 pub mod agent;

@@ -135,7 +135,7 @@ pub(super) async fn supersede(session: &Session, id: PlanId, release: Release) -
         body.strategy = body.strategy.map(|typed| inherited(&before, typed));
     }
     if plan.status == PlanStatus::Pending {
-        check_successor(session, id, &body).await?;
+        check_successor(session, id, &body, false).await?;
         confirm::agree(session, &format!("Cancel {id}, which has not begun?"))?;
         let path = format!("/plans/{id}/cancel");
         let _: PlanWritten = session.client.post(&path, &Nothing {}).await?;
@@ -151,11 +151,16 @@ fn asked_nodes(plan: &Plan) -> Option<Vec<String>> {
 }
 
 /// What is wrong with the new one is found out before anything is cancelled.
-async fn check_successor(session: &Session, id: PlanId, body: &CreatePlan) -> Result<(), Failure> {
+async fn check_successor(
+    session: &Session,
+    id: PlanId,
+    body: &CreatePlan,
+    is_live: bool,
+) -> Result<(), Failure> {
     let mut preview: Preview = session.client.preview("/plans/preview", body).await?;
     preview
         .refused
-        .take_if(|refused| refused.code == "plan_live");
+        .take_if(|refused| is_live && refused.code == "plan_live");
     match problems(&preview).first() {
         Some(problem) => Err(Failure::NotConfirmed(format!("{id} goes on\n  {problem}"))),
         None => Ok(()),
@@ -206,7 +211,7 @@ async fn make_way(
         return Err(Failure::usage(what));
     }
     let id = named.unwrap_or(running.plan);
-    check_successor(session, id, body).await?;
+    check_successor(session, id, body, true).await?;
     if summary.verdict == Verdict::Maintenance {
         let what = format!(
             "somebody works on a host ({}); once that is done: `aegis-updates node undrain NODE`",

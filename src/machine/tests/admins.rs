@@ -226,3 +226,39 @@ fn whoever_is_to_go_takes_over_no_token_of_those_who_decide_that() {
     let revoked = ["old", "new", "anna"].map(|id| log.state.tokens[&id.to_owned()].revoked);
     assert_eq!(revoked, [true, false, false]);
 }
+
+#[test]
+fn a_token_that_she_rotated_goes_with_her_also_when_its_holder_did_so_since() {
+    let mut log = cluster();
+    let by = |id: &str| Principal::Token {
+        id: id.to_owned(),
+        role: Role::Admin,
+    };
+    let (hash, ttl_ms) = (Digest::of(b"seen"), 1_000_000);
+    let rotate = |id: &str| {
+        let id = id.to_owned();
+        Command::RotateToken(RotateToken { id, hash, ttl_ms })
+    };
+    for (id, grants) in [
+        ("ci", Permission::Role(Role::Operator)),
+        ("join", Permission::Join),
+    ] {
+        let (id, hash, key) = (id.to_owned(), Digest::of(id.as_bytes()), None);
+        let create = CreateToken {
+            id,
+            hash,
+            grants,
+            ttl_ms,
+            key,
+        };
+        log.order(create.into()).unwrap();
+    }
+    log.enter(by("old"), rotate("ci")).unwrap();
+    log.enter(by("ci"), rotate("ci")).unwrap();
+    let signatures = vec![signed(&log, 2), signed(&log, 3)];
+    assert_eq!(replace(&mut log, signatures), Ok(Reply::Done));
+    for id in ["ci", "join"] {
+        let refused = Err(Refusal::NotRotated { id: id.to_owned() });
+        assert_eq!(log.enter(by("new"), rotate(id)), refused);
+    }
+}
