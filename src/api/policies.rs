@@ -15,6 +15,7 @@ pub struct ActivationPolicy {
     pub window: Option<Window>,
     /// Also releases that are for clusters of these cohorts only.
     #[serde(default)]
+    #[schema(value_type = Vec<String>)]
     pub cohorts: BTreeSet<String>,
 }
 

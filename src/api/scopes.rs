@@ -16,9 +16,11 @@ use crate::scopes::{self, RollbackPreference};
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct KeepScope {
+    #[schema(value_type = Vec<NodeName>)]
     pub nodes: BTreeSet<NodeName>,
     /// Ids of tokens with a key. Each must approve what is rolled there, and nobody else can.
     #[serde(default)]
+    #[schema(value_type = Vec<String>)]
     pub approvers: BTreeSet<String>,
     /// Absent: as each plan says.
     #[serde(default)]

@@ -358,8 +358,8 @@ const CHANGES: &[Change] = &[
     change(
         "skip-drain",
         "src/agent/executor.rs",
-        "async fn effect(&self, effect: &Effect) -> Result<Gave, Failure> {",
-        "async fn effect(&self, effect: &Effect) -> Result<Gave, Failure> {
+        "async fn effect(&self, effect: &Effect, unwanted: &CancellationToken) -> Result<Gave, Failure> {",
+        "async fn effect(&self, effect: &Effect, unwanted: &CancellationToken) -> Result<Gave, Failure> {
         if matches!(effect, Effect::Drain { .. } | Effect::WaitDrained { .. }) && PLANTED {
             return Ok(Gave::Nothing);
         }",
