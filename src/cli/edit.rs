@@ -15,7 +15,6 @@ use super::{Done, Session, plan};
 use crate::api::plan::PlanStatus;
 use crate::api::plans::{Edit, EditPlan, PlanWritten, Revisions, ShownPlan, Written};
 use crate::journal::record::who;
-use crate::journal::words::because;
 
 #[derive(Debug, Args)]
 pub struct EditArgs {
@@ -49,7 +48,9 @@ const EDITS: &[Column<Edit>] = &[
     ("AT", |edit| output::cell(&edit.at)),
     ("BY", |edit| who(&edit.by).to_owned()),
     ("CHANGED", |edit| {
-        edit.changes.join("\n") + &because(&edit.reason)
+        let reason = edit.reason.iter().map(|why| format!("reason: {why}"));
+        let lines: Vec<String> = edit.changes.iter().cloned().chain(reason).collect();
+        lines.join("\n")
     }),
 ];
 const DIFFERENCES: &[Column<Difference>] = &[

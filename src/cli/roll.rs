@@ -310,7 +310,7 @@ pub fn previewed(preview: &Preview, to: &str) -> Result<String, String> {
     }
     if is_done(preview) {
         return Ok(format!(
-            "every node runs {to} already: nothing is to be done"
+            "every node runs {to} already, of those that were asked for: nothing is to be done"
         ));
     }
     let takes = told(preview.takes_ms);

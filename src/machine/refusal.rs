@@ -148,9 +148,9 @@ refusals! {
     #[error("plan {plan} is at revision {current}, not {given}")]
     RevisionMismatch { plan: PlanId, current: u64, given: u64 } = "revision_mismatch", Precondition, Client,
         "look at the plan again and repeat with its revision";
-    #[error("plan {plan} has begun with another file; only where that lies can be edited now")]
+    #[error("plan {plan} has begun: its URL can still be edited, its SHA-256 cannot")]
     BegunWithOtherFile { plan: PlanId, version: String } = "begun_with_other_file", Conflict, Client,
-        "`aegis-updates plan supersede {plan} {version} --url URL --sha256 DIGEST` rolls this one in its place";
+        "`aegis-updates plan supersede {plan} {version} --url URL --sha256 DIGEST` rolls the other file";
     #[error("plan {plan} fetches no release")]
     NothingFetched { plan: PlanId } = "nothing_fetched", Unprocessable, Client,
         "edit only its times";

@@ -47,6 +47,14 @@ fn cluster() -> Log {
     log
 }
 
+fn rotate(id: &str) -> Command {
+    Command::RotateToken(RotateToken {
+        id: id.to_owned(),
+        hash: Digest::of(b"rotated"),
+        ttl_ms: 1_000_000,
+    })
+}
+
 fn signed(log: &Log, by: u8) -> Base64 {
     signed_for(log, by, None)
 }
@@ -199,10 +207,6 @@ fn whoever_is_to_go_takes_over_no_token_of_those_who_decide_that() {
         role: Role::Admin,
     };
     let (hash, ttl_ms) = (Digest::of(b"hers"), 1_000_000);
-    let rotate = |id: &str| {
-        let id = id.to_owned();
-        Command::RotateToken(RotateToken { id, hash, ttl_ms })
-    };
     for id in ["new", "anna"] {
         let refused = Err(Refusal::TokenOfAnother { id: id.to_owned() });
         assert_eq!(log.enter(old(), rotate(id)), refused);
@@ -234,11 +238,7 @@ fn a_token_that_she_rotated_goes_with_her_also_when_its_holder_did_so_since() {
         id: id.to_owned(),
         role: Role::Admin,
     };
-    let (hash, ttl_ms) = (Digest::of(b"seen"), 1_000_000);
-    let rotate = |id: &str| {
-        let id = id.to_owned();
-        Command::RotateToken(RotateToken { id, hash, ttl_ms })
-    };
+    let ttl_ms = 1_000_000;
     for (id, grants) in [
         ("ci", Permission::Role(Role::Operator)),
         ("join", Permission::Join),
