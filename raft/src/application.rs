@@ -15,14 +15,17 @@ use serde::{Deserialize, Serialize};
 pub trait Application: Send + Sync + 'static {
     /// Applies one committed entry. `payload` is empty unless `entry.kind` is `Normal`.
     ///
-    /// The rows, the reply and `last_applied` become durable in one write batch; the reply is handed to
-    /// the proposer only after that batch was written.
+    /// The reply is handed to the proposer only after the rows were written.
     fn apply(&mut self, entry: &EntryContext, payload: &[u8]) -> Applied;
 
-    /// Rows that `apply` held back because the next entry may change them again. Asked before each batch is written.
+    /// Rows that `apply` held back because the next entry may change them again. They are written in one batch with
+    /// `last_applied`: after each run of entries, or, in a burst, after several runs.
     fn take_rows(&mut self) -> Vec<Row> {
         Vec::new()
     }
+
+    /// A run of entries is applied, and its rows are written.
+    fn caught_up(&mut self) {}
 
     /// Replaces the whole state by the rows of the `Application` column, in key order.
     ///

@@ -235,14 +235,17 @@ impl Application for Machine {
             Vec::new()
         });
         drop(published);
-        // Once for all entries of a batch: whoever is woken reads the state, and would hold up the next of them.
-        self.published.wake();
         let application = |(key, value)| Row {
             column: Column::Application,
             key,
             value,
         };
         changed.into_iter().map(application).collect()
+    }
+
+    /// Once for all entries of a run: whoever is woken reads the state, and would hold up the next of them.
+    fn caught_up(&mut self) {
+        self.published.wake();
     }
 
     fn restore(&mut self, rows: &mut dyn Iterator<Item = StoredRow>) -> Result<(), RestoreError> {

@@ -1,5 +1,8 @@
 //! The replicated state: entries are applied to the application in memory, and what they changed is
 //! written with `last_applied` in one batch. openraft calls it from one task.
+//!
+//! In a burst only the journal is written at once, since the next entries change the same rows again. A member that dies
+//! then begins with an older state, as after a power cut, and applies the rest again: that gives the same journal rows.
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -26,11 +29,19 @@ use crate::types::{
 
 /// Entries of one call share a batch up to about this size.
 const BATCH_BYTES: usize = 1 << 20;
+/// With so many entries in the log that are not applied yet, it is a burst.
+const BURST: u64 = 8;
+/// The stored state is never more entries behind.
+const UNWRITTEN_MAX: u64 = 1_000;
 
 pub(crate) struct StateMachine {
     disk: Arc<Disk>,
     application: Box<dyn Application>,
     applied: AppliedRow,
+    /// Entries applied since the state was written.
+    unwritten: u64,
+    /// One of them changed what is written with the state, or not at all.
+    is_due: bool,
 }
 
 /// How far the state got, in the same batch as the state itself.
@@ -86,6 +97,8 @@ impl StateMachine {
             disk,
             application,
             applied,
+            unwritten: 0,
+            is_due: false,
         })
     }
 
@@ -129,6 +142,10 @@ impl StateMachine {
             self.disk
                 .damaged(format!("applying entry {} panicked", entry.index))
         })?;
+        self.unwritten += 1;
+        self.is_due |= !matches!(entry.kind, EntryKind::Normal { opening: false })
+            || journal_from.is_some()
+            || rows.iter().any(|row| row.column == Column::Application);
         if let Some(first) = journal_from {
             let column = self.disk.database.column(JOURNAL)?;
             batch.delete_range_cf(column, &[] as &[u8], &first);
@@ -151,24 +168,47 @@ impl StateMachine {
         Ok(())
     }
 
+    fn may_wait(&self) -> bool {
+        let appended = self.disk.last_log_id().map_or(0, |last| last.index);
+        let applied = self.applied.covered.last.map_or(0, |last| last.index);
+        !self.is_due && self.unwritten < UNWRITTEN_MAX && appended >= applied + BURST
+    }
+
+    fn put_state(&mut self, batch: &mut WriteBatch) -> io::Result<()> {
+        let rows = catch_unwind(AssertUnwindSafe(|| self.application.take_rows()));
+        let rows = rows.map_err(|_| {
+            self.disk
+                .damaged("writing the state down panicked".to_owned())
+        })?;
+        self.put(rows, batch)?;
+        (self.unwritten, self.is_due) = (0, false);
+        let database = &self.disk.database;
+        database.put_meta(batch, key::APPLIED, &self.applied)
+    }
+
+    /// For whoever reads or replaces the stored state.
+    fn write_state(&mut self) -> io::Result<()> {
+        if self.unwritten == 0 {
+            return Ok(());
+        }
+        let mut batch = WriteBatch::default();
+        self.put_state(&mut batch)?;
+        self.disk.database.write(batch)
+    }
+
     /// Writes what the entries changed, then answers who proposed them.
     fn commit(
         &mut self,
         mut batch: WriteBatch,
         replies: &mut Vec<(ApplyResponder<Types>, Vec<u8>)>,
     ) -> io::Result<()> {
-        let rows = catch_unwind(AssertUnwindSafe(|| self.application.take_rows()));
-        let rows = rows.map_err(|_| {
-            self.disk
-                .damaged("writing the state down panicked".to_owned())
-        })?;
-        self.put(rows, &mut batch)?;
-        self.disk
-            .database
-            .put_meta(&mut batch, key::APPLIED, &self.applied)?;
+        if !self.may_wait() {
+            self.put_state(&mut batch)?;
+        }
         fail_point("state.before");
         self.disk.database.write(batch)?;
         fail_point("state.written");
+        self.application.caught_up();
         self.disk.publish(&self.applied);
         for (responder, reply) in replies.drain(..) {
             responder.send(reply);
@@ -206,10 +246,13 @@ impl RaftStateMachine<Types> for StateMachine {
     }
 
     async fn get_snapshot_builder(&mut self) -> Builder {
+        // What fails here has tripped the fatal switch, and no image is built.
+        let _ = self.write_state();
         Builder::start(self.disk.clone()).await
     }
 
     async fn install_snapshot(&mut self, _meta: &ImageMeta, image: ImageFile) -> io::Result<()> {
+        self.write_state()?;
         let (disk, arrived) = (self.disk.clone(), image.clone());
         let mut rows = off_runtime(move || state_rows(&disk, &arrived))
             .await
@@ -234,5 +277,103 @@ impl RaftStateMachine<Types> for StateMachine {
             meta: pointer.meta()?,
             snapshot: pointer.open(&self.disk.images),
         }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::stream;
+    use openraft::storage::{IOFlushed, RaftLogStorage, RaftSnapshotBuilder};
+    use tempfile::TempDir;
+
+    use super::*;
+    use crate::application::Payload;
+    use crate::fatal::Fatal;
+    use crate::store::{Identity, Presence, Store};
+    use crate::types::{Elected, Entry, EntryPayload};
+
+    /// Counts its entries, and writes each count into the journal.
+    struct Count(u8);
+
+    impl Application for Count {
+        fn apply(&mut self, entry: &EntryContext, _: &[u8]) -> Applied {
+            self.0 += 1;
+            let row = Row {
+                column: Column::Journal,
+                key: entry.index.to_be_bytes().into(),
+                value: Some(vec![self.0]),
+            };
+            Applied {
+                rows: vec![row],
+                ..Applied::default()
+            }
+        }
+
+        fn take_rows(&mut self) -> Vec<Row> {
+            vec![Row {
+                column: Column::Application,
+                key: b"count".into(),
+                value: Some(vec![self.0]),
+            }]
+        }
+
+        fn restore(
+            &mut self,
+            rows: &mut dyn Iterator<Item = StoredRow>,
+        ) -> Result<(), RestoreError> {
+            self.0 = rows.next().transpose()?.map_or(0, |(_, value)| value[0]);
+            Ok(())
+        }
+    }
+
+    fn entry(index: u64) -> Entry {
+        Entry {
+            log_id: LogId::new(Elected { term: 1, node: 1 }, index),
+            payload: EntryPayload::Normal(Payload::new(b"x".to_vec())),
+        }
+    }
+
+    async fn apply(machine: &mut StateMachine, indexes: std::ops::Range<u64>) {
+        let entries = indexes.map(|index| Ok((entry(index), None)));
+        machine.apply(stream::iter(entries)).await.unwrap();
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn in_a_burst_the_state_is_written_later_but_before_an_image_and_at_its_end() {
+        let dir = TempDir::new().unwrap();
+        let identity = Identity {
+            cluster: "paper".to_owned(),
+            member: 1,
+            incarnation: 1,
+        };
+        let fatal = Fatal::new(|reason| panic!("{reason}"));
+        let store = Store::open(dir.path(), identity, Presence::MayBeNew, fatal).unwrap();
+        let entries = (0..30).map(entry);
+        store
+            .log()
+            .append(entries, IOFlushed::noop())
+            .await
+            .unwrap();
+        let opened = || store.state_machine(Count(0)).unwrap();
+        let stored = || opened().applied.covered.last.map(|last| last.index);
+        let counts = || {
+            let rows = store.disk.journal(&[], &[0xff], 99, false).unwrap();
+            rows.into_iter().map(|(_, value)| value[0])
+        };
+
+        apply(&mut opened(), 0..10).await;
+        assert_eq!((stored(), counts().count()), (None, 10));
+        // It has died, and applies them again.
+        let mut machine = opened();
+        apply(&mut machine, 0..15).await;
+        let image = machine.get_snapshot_builder().await.build_snapshot().await;
+        let covered = image.unwrap().meta.last_log_id;
+        assert_eq!(covered.map(|last| last.index), Some(14));
+        let mut machine = opened();
+        apply(&mut machine, 15..20).await;
+        assert_eq!(stored(), Some(14));
+        apply(&mut machine, 20..30).await;
+        assert_eq!(stored(), Some(29));
+        assert!(counts().eq(1..=30));
     }
 }

@@ -73,6 +73,10 @@ impl Application for Watched {
         self.inner.take_rows()
     }
 
+    fn caught_up(&mut self) {
+        self.inner.caught_up();
+    }
+
     fn restore(&mut self, rows: &mut dyn Iterator<Item = StoredRow>) -> Result<(), RestoreError> {
         self.inner.restore(rows)?;
         if std::mem::replace(&mut self.restored, true) {
