@@ -19,9 +19,11 @@ use tokio::time::Instant;
 use super::support::Group;
 
 const WRITERS: [usize; 3] = [1, 64, 256];
-const LASTS: Duration = Duration::from_secs(10);
-/// Before anything counts.
-const WARM_UP: Duration = Duration::from_secs(1);
+/// By turns, since a machine is not always equally fast.
+const TURNS: u32 = 10;
+const TURN: Duration = Duration::from_secs(1);
+/// Before anything of a turn counts. What the other still had to write down falls into it.
+const WARM_UP: Duration = Duration::from_millis(300);
 /// About what a host says of one step.
 const BYTES: usize = 300;
 
@@ -33,6 +35,7 @@ async fn commits() {
     let group = Group::of(3).await;
     group.all_vote(3).await;
     let leader = group.leader();
+    let etcd = std::env::var("ETCD").ok();
     for writers in WRITERS {
         let ours = (0..writers).map(|writer| {
             let service = group.members[leader].member_service.clone();
@@ -47,29 +50,30 @@ async fn commits() {
                 }
             }
         });
-        told("ours", writers, measured(ours).await);
+        let mut theirs = Vec::new();
+        for (writer, etcd) in (0..writers).zip(etcd.iter().cycle().cloned()) {
+            let connection = connect(&etcd).await;
+            theirs.push(move || put(connection.clone(), etcd.clone(), writer));
+        }
+        let (mut ours_took, mut theirs_took) = (Vec::new(), Vec::new());
+        for _ in 0..TURNS {
+            ours_took.extend(measured(ours.clone()).await);
+            theirs_took.extend(measured(theirs.iter().cloned()).await);
+        }
+        told("ours", writers, ours_took);
+        if etcd.is_some() {
+            told("etcd", writers, theirs_took);
+        }
     }
     group.end().await;
-    let Ok(etcd) = std::env::var("ETCD") else {
-        return;
-    };
-    for writers in WRITERS {
-        let mut theirs = Vec::new();
-        for writer in 0..writers {
-            let connection = connect(&etcd).await;
-            let address = etcd.clone();
-            theirs.push(move || put(connection.clone(), address.clone(), writer));
-        }
-        told("etcd", writers, measured(theirs.into_iter()).await);
-    }
 }
 
-/// How long each write took, in order, and how many there were in a second.
+/// How long each write of one turn took.
 async fn measured<W: Future<Output = ()> + Send + 'static>(
     writers: impl Iterator<Item = impl Fn() -> W + Send + 'static>,
-) -> (Vec<Duration>, f64) {
+) -> Vec<Duration> {
     let began = Instant::now() + WARM_UP;
-    let end = began + LASTS;
+    let end = began + TURN;
     let mut tasks = JoinSet::new();
     for write in writers {
         tasks.spawn(async move {
@@ -84,13 +88,12 @@ async fn measured<W: Future<Output = ()> + Send + 'static>(
             took
         });
     }
-    let mut took = tasks.join_all().await.concat();
-    took.sort_unstable();
-    let rate = took.len() as f64 / LASTS.as_secs_f64();
-    (took, rate)
+    tasks.join_all().await.concat()
 }
 
-fn told(who: &str, writers: usize, (took, rate): (Vec<Duration>, f64)) {
+fn told(who: &str, writers: usize, mut took: Vec<Duration>) {
+    took.sort_unstable();
+    let rate = took.len() as f64 / (TURN * TURNS).as_secs_f64();
     let at = |share: f64| took[((took.len() - 1) as f64 * share) as usize].as_secs_f64() * 1_000.0;
     println!(
         "measure commits: who={who} writers={writers} rate={rate:.0} p50_ms={:.2} p99_ms={:.2}",
