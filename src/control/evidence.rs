@@ -5,6 +5,7 @@ mod clocks;
 mod supported;
 
 use std::collections::BTreeMap;
+use std::mem::take;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -31,6 +32,8 @@ const LAG_MAX: u64 = 128;
 pub struct Evidence {
     listening: Mutex<Option<Listening>>,
     arrived: Notify,
+    /// The view before, for its memory alone: with a thousand hosts, making it anew costs more than deciding on it.
+    spare: Mutex<Arc<ClusterView>>,
 }
 
 /// What was heard since `since`, when this member began to lead `term`.
@@ -133,34 +136,30 @@ impl Evidence {
     }
 
     /// Everything that decisions rest on beside the state.
-    pub fn view(&self, state: &State, consensus: &ConsensusView) -> ClusterView {
-        self.view_at(state, consensus, Instant::now())
-    }
-
-    fn view_at(&self, state: &State, consensus: &ConsensusView, now: Instant) -> ClusterView {
+    pub fn view(&self, state: &State, consensus: &ConsensusView) -> Arc<ClusterView> {
         let leading = consensus.role == Role::Leader;
         let term = &state.head.term;
-        let leads = leading && term.number == consensus.term && term.opened;
-        let mut listening = self.lock();
-        let hosts = match leading {
-            false => BTreeMap::new(),
+        let mut spare = self.spare.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut hosts = Arc::get_mut(&mut spare)
+            .map(|before| take(&mut before.hosts))
+            .unwrap_or_default();
+        match leading {
+            false => hosts.clear(),
             true => {
-                let listening = listening_to(&mut listening, consensus.term, now);
-                let mut known = in_order(&listening.hosts);
-                let view = |name: &NodeName| (name.clone(), listening.host(known(name), now));
-                state.nodes.keys().map(view).collect()
+                let (mut listening, now) = (self.lock(), Instant::now());
+                listening_to(&mut listening, consensus.term, now).tell(&mut hosts, state, now);
             }
-        };
-        drop(listening);
-        ClusterView {
+        }
+        *spare = Arc::new(ClusterView {
             me: Some(MemberId(consensus.id)),
-            leads,
+            leads: leading && term.number == consensus.term && term.opened,
             term: consensus.term,
             quorum_ack_age: consensus.quorum_ack_age.map(|age| Millis(millis(age))),
             membership_changing: consensus.membership_changing,
             voters: voters(consensus),
             hosts,
-        }
+        });
+        spare.clone()
     }
 
     /// What faces show of it.
@@ -175,7 +174,7 @@ impl Evidence {
             };
             (name, shown)
         };
-        view.hosts.into_iter().map(shown).collect()
+        view.hosts.clone().into_iter().map(shown).collect()
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<Listening>> {
@@ -200,7 +199,20 @@ fn listening_to(listening: &mut Option<Listening>, term: u64, now: Instant) -> &
 }
 
 impl Listening {
-    fn host(&self, known: Option<&Known>, now: Instant) -> Host {
+    /// Writes over every host, and leaves exactly the state's.
+    fn tell(&self, hosts: &mut BTreeMap<NodeName, Host>, state: &State, now: Instant) {
+        if !hosts.keys().eq(state.nodes.keys()) {
+            let names = state.nodes.keys().cloned();
+            *hosts = names.map(|name| (name, Host::default())).collect();
+        }
+        let mut known = in_order(&self.hosts);
+        for (name, host) in hosts {
+            *host = self.host(known(name), take(&mut host.heard), now);
+        }
+    }
+
+    /// Of `before` only a reference to the very same sample is kept.
+    fn host(&self, known: Option<&Known>, before: Heard, now: Instant) -> Host {
         let since = |at: Instant| now.saturating_duration_since(at);
         let nothing = Known::default();
         let known = known.unwrap_or(&nothing);
@@ -211,7 +223,10 @@ impl Listening {
             None => Heard::Unknown,
             Some((_, sample)) if age <= HEALTH_AGE_MAX => Heard::Lately {
                 age,
-                sample: sample.clone(),
+                sample: match before {
+                    Heard::Lately { sample: same, .. } if Arc::ptr_eq(&same, sample) => same,
+                    _ => sample.clone(),
+                },
             },
             Some(_) => Heard::Silent { age },
         };
@@ -287,7 +302,7 @@ mod tests {
     fn host(evidence: &Evidence, term: u64, at: Instant) -> Host {
         let mut listening = evidence.lock();
         let listening = listening_to(&mut listening, term, at);
-        listening.host(listening.hosts.values().next(), at)
+        listening.host(listening.hosts.values().next(), Heard::Unknown, at)
     }
 
     #[test]
@@ -303,6 +318,25 @@ mod tests {
         assert_eq!(silent.silent_for, Millis(4_000));
         let new = host(&evidence, 4, after(4_500));
         assert_eq!((new.heard, new.silent_for), (Heard::Unknown, Millis(0)));
+    }
+
+    #[test]
+    fn nothing_of_the_view_before_is_believed() {
+        let (evidence, start) = (Evidence::default(), Instant::now());
+        let state = crate::machine::tests::rig::Log::of(3).state;
+        let first = state.nodes.keys().next().unwrap().clone();
+        let mut hosts = BTreeMap::from([("gone".parse().unwrap(), Host::default())]);
+        let mut look = |term, ms| {
+            let (mut listening, at) = (evidence.lock(), start + Duration::from_millis(ms));
+            listening_to(&mut listening, term, at).tell(&mut hosts, &state, at);
+            assert!(hosts.keys().eq(state.nodes.keys()));
+            hosts[&first].fresh_health()
+        };
+        evidence.take_at(3, first.clone(), sample(true), None, start);
+        assert_eq!([look(3, 1), look(3, 4_000)], [Some(true), None]);
+        assert_eq!(look(3, 2), Some(true));
+        evidence.take_at(3, first.clone(), sample(false), None, start);
+        assert_eq!([look(3, 3), look(4, 4)], [Some(false), None]);
     }
 
     #[test]

@@ -20,8 +20,7 @@ pub fn for_update(state: &State, view: &ClusterView, plan: &Plan, node: &Node) -
     if !plan.strategy.hard_fork {
         blocked.extend(members(state, view, node).err());
     }
-    let evidence = evidence(view);
-    blocked.extend(gates::for_update(state, &Seen::new(&evidence), plan, node));
+    blocked.extend(gates::for_update(state, &seen(view), plan, node));
     blocked.extend(membership(state, view, plan, node).err());
     blocked.extend(quorum::is_being_lost(state, view, plan).err());
     blocked.extend(safe_to_stop(view, node).err());
@@ -39,13 +38,16 @@ pub fn for_rollback(
     blocked.extend(quorum_acknowledged(view).err());
     blocked.extend(membership(state, view, plan, node).err());
     let sick = order::is_sick(view, node);
-    let evidence = evidence(view);
-    let seen = Seen::new(&evidence);
-    blocked.extend(gates::for_rollback(state, &seen, plan, node, sick));
+    blocked.extend(gates::for_rollback(state, &seen(view), plan, node, sick));
     blocked
 }
 
-/// What the leader knew of every node, for the record.
+pub fn seen(view: &ClusterView) -> Seen<'_> {
+    let hosts = view.hosts.iter();
+    Seen::new(hosts.filter_map(|(name, host)| Some((name, host.fresh_health()?))))
+}
+
+/// The same, for the record.
 pub fn evidence(view: &ClusterView) -> Vec<Evidence> {
     let seen = view.hosts.iter().filter_map(|(name, host)| {
         let sample = host.fresh()?;

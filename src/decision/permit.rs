@@ -5,7 +5,7 @@ use crate::base::limits::CACHE_BARRIER_MAX;
 use crate::decision::{gates, order};
 use crate::fleet::intent::{Goal, Permit};
 use crate::fleet::view::{ClusterView, Host};
-use crate::machine::gates::{Seen, databases};
+use crate::machine::gates::databases;
 use crate::machine::permits::may_permit;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::State;
@@ -39,8 +39,7 @@ pub fn may(
         _ if order::is_sick(view, node) => return Ok(()),
         _ => {}
     }
-    let evidence = gates::evidence(view);
-    databases(state, &Seen::new(&evidence), plan, node).map_err(shut)
+    databases(state, &gates::seen(view), plan, node).map_err(shut)
 }
 
 /// A database is not stopped before the other members have applied the invalidations up to entry `owed`: its clients go

@@ -129,27 +129,22 @@ impl OthersHealthy {
         })
     }
 
-    /// The lines that were taken out.
-    pub fn lines<'a>(
+    /// Whose lines were taken out.
+    pub fn named<'a>(
         &self,
         listed: &[Evidence],
         all: impl Iterator<Item = &'a NodeName>,
-    ) -> Vec<Evidence> {
+    ) -> Vec<&'a NodeName> {
         let named: BTreeSet<&NodeName> = listed
             .iter()
             .map(|seen| &seen.node)
             .chain(&self.unheard)
             .collect();
         let others: Vec<&NodeName> = all.filter(|name| !named.contains(name)).collect();
-        if digest(others.iter().copied()) != self.names {
-            return Vec::new();
+        match digest(others.iter().copied()) == self.names {
+            true => others,
+            false => Vec::new(),
         }
-        let line = |node: &NodeName| Evidence {
-            node: node.clone(),
-            healthy: true,
-            age_ms: self.age_ms,
-        };
-        others.into_iter().map(line).collect()
     }
 }
 

@@ -10,7 +10,7 @@ use super::snapshots;
 use super::state::{Reply, State, Term};
 use super::submission::{Position, Submission};
 use crate::access::principal::Principal;
-use crate::base::ids::MemberId;
+use crate::base::ids::{MemberId, NodeName};
 use crate::base::limits::{REASON_LENGTH_MAX, RUN_STEP_MAX};
 use crate::journal::fact::Fact;
 use crate::journal::record::Record;
@@ -79,21 +79,19 @@ pub fn apply(state: &mut State, position: Position, submission: &Submission) -> 
         .and_then(|()| check_token(state, actor))
         .and_then(|()| admit(state, reason.as_deref(), command))
         .and_then(|()| command.apply(state, &mut context));
+    let host = match command.who() {
+        Who::Host(node) => Some(node),
+        _ => None,
+    };
     match &result {
-        Ok(_) => {
-            let host = match command.who() {
-                Who::Host(node) => Some(node),
-                _ => None,
-            };
-            settle(state, &mut context, host);
-        }
+        Ok(_) => settle(state, &mut context, host),
         Err(Refusal::Internal { detail }) => alarm(state, &mut context, detail),
         Err(_) => {}
     }
     if let (Ok(reply), Some(request)) = (&result, kept) {
         requests::keep(state, actor, request, reply);
     }
-    let facts = record(state, context);
+    let facts = record(state, context, host);
     Outcome { result, facts }
 }
 
@@ -135,7 +133,7 @@ pub fn apply_membership(
             members: members.to_vec(),
         });
     }
-    record(state, context)
+    record(state, context, None)
 }
 
 fn enter_term(state: &mut State, position: Position) {
@@ -201,12 +199,12 @@ fn alarm(state: &mut State, context: &mut Context<'_>, detail: &str) {
     }
 }
 
-fn record(state: &mut State, context: Context<'_>) -> Vec<Record> {
+fn record(state: &mut State, context: Context<'_>, host: Option<&NodeName>) -> Vec<Record> {
     if context.facts.is_empty() {
         return Vec::new();
     }
     let mut records = Vec::with_capacity(context.facts.len());
-    let actor = state.name_of(context.actor);
+    let actor = state.name_at(context.actor, host);
     for (ordinal, fact) in (0u32..).zip(context.facts) {
         let mut record = Record {
             index: context.position.index,

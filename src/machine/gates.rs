@@ -2,12 +2,9 @@
 //! proposes, applying the grant asks them again, and a permit asks the one that may have shut since: one function a
 //! gate, so that leader and log cannot come to think differently. What only the leader sees is in `decision::gates`.
 
-use std::collections::BTreeMap;
-
 use crate::base::ids::{MemberId, NodeName};
 use crate::base::shared::in_order;
 use crate::base::text::few;
-use crate::fleet::intent::Evidence;
 use crate::fleet::node::Node;
 use crate::machine::held;
 use crate::machine::preconditions::snapshot_gate;
@@ -20,26 +17,25 @@ use crate::plans::strategy::Order;
 
 /// What the leader knew of every database when it decided. It is recorded in the grant, since no other member could
 /// repeat it.
-pub struct Seen<'a>(BTreeMap<&'a NodeName, bool>);
+pub struct Seen<'a>(Vec<(&'a NodeName, bool)>);
 
 impl<'a> Seen<'a> {
-    pub fn new(evidence: &'a [Evidence]) -> Self {
-        Self(
-            evidence
-                .iter()
-                .map(|seen| (&seen.node, seen.healthy))
-                .collect(),
-        )
+    /// Of each node that was heard, whether it is healthy.
+    pub fn new(heard: impl IntoIterator<Item = (&'a NodeName, bool)>) -> Self {
+        let mut heard: Vec<_> = heard.into_iter().collect();
+        heard.sort_by_key(|(name, _)| *name);
+        Self(heard)
     }
 
     /// `None`: it was not heard, or too long ago.
     pub fn healthy(&self, node: &NodeName) -> Option<bool> {
-        self.0.get(node).copied()
+        let at = self.0.binary_search_by_key(&node, |(name, _)| name).ok()?;
+        self.0.get(at).map(|(_, healthy)| *healthy)
     }
 
     /// As `healthy`, for nodes that are asked in the order of their names.
     fn in_order(&self) -> impl FnMut(&NodeName) -> Option<bool> {
-        in_order(self.0.iter().map(|(name, healthy)| (*name, *healthy)))
+        in_order(self.0.iter().copied())
     }
 
     pub fn is_sick(&self, node: &NodeName) -> bool {

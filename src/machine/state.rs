@@ -275,7 +275,14 @@ impl State {
 
     /// Who acts, as it is recorded: by the name that people know, which outlives the node and the token.
     pub fn name_of(&self, actor: &Principal) -> String {
-        let node = |member| match self.node_of_member(member) {
+        self.name_at(actor, None)
+    }
+
+    /// `likely`: the node to look at before all others.
+    pub fn name_at(&self, actor: &Principal, likely: Option<&NodeName>) -> String {
+        let likely = likely.and_then(|name| self.nodes.get(name));
+        let mut nodes = likely.into_iter().chain(self.nodes.values());
+        let mut node = |member| match nodes.find(|node| node.member == member) {
             Some(node) => node.name.to_string(),
             None => member.to_string(),
         };

@@ -88,8 +88,10 @@ impl<R: Row> Table<R> {
 
     /// Before it is changed.
     fn touch(&mut self, key: &R::Key) {
-        let written = || self.rows.get(key).filter(|row| row.has_parts()).cloned();
-        self.touched.entry(key.clone()).or_insert_with(written);
+        if !self.touched.contains_key(key) {
+            let written = self.rows.get(key).filter(|row| row.has_parts());
+            self.touched.insert(key.clone(), written.cloned());
+        }
     }
 
     /// Keeps the rows of which this is true.

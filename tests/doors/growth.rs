@@ -197,6 +197,8 @@ impl Roll {
         let Some(Command::Grant(grant)) = decided.proposal else {
             panic!("{decided:?}");
         };
+        // As the leader's loop does: who keeps a state has the next entry copy a part of it.
+        drop(state);
         let name = grant.node.clone();
         self.put(ME, grant.into()).await;
         self.update(&name).await;

@@ -68,7 +68,7 @@ impl MemberService {
 
     /// What is known now. Who has just begun to lead hears every host within a second or two, and would else say no to
     /// what nothing speaks against.
-    async fn heard(&self) -> (Arc<State>, ClusterView) {
+    async fn heard(&self) -> (Arc<State>, Arc<ClusterView>) {
         loop {
             let state = self.replica.state();
             let consensus = self.replica.consensus();

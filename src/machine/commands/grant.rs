@@ -47,9 +47,9 @@ impl Apply for Grant {
     }
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
-        let evidence = self.whole_evidence(state);
-        let seen = Seen::new(&evidence);
+        let seen = self.seen(state);
         self.judge(state, context, &seen)?;
+        let was_healthy = seen.healthy(&self.node) == Some(true);
         let goal = self.goal(state)?;
         let plan = state.plan(self.plan)?;
         let deadlines = match self.purpose {
@@ -72,7 +72,6 @@ impl Apply for Grant {
             },
         )?;
         let (run_ms, term) = (state.run_ms(), context.position.term);
-        let was_healthy = seen.healthy(&self.node) == Some(true);
         let name = goal.name().to_owned();
         let node = state.node_mut(&self.node)?;
         let first = node.slot.is_none();
@@ -116,12 +115,12 @@ impl Apply for Grant {
 }
 
 impl Grant {
-    fn whole_evidence(&self, state: &State) -> Vec<Evidence> {
-        let others = self
-            .others
-            .iter()
-            .flat_map(|others| others.lines(&self.evidence, state.nodes.keys()));
-        others.chain(self.evidence.iter().cloned()).collect()
+    fn seen<'a>(&'a self, state: &'a State) -> Seen<'a> {
+        let others = self.others.as_ref();
+        let others = others.map(|others| others.named(&self.evidence, state.nodes.keys()));
+        let others = others.unwrap_or_default().into_iter();
+        let listed = self.evidence.iter().map(|seen| (&seen.node, seen.healthy));
+        Seen::new(others.map(|name| (name, true)).chain(listed))
     }
 
     fn judge(&self, state: &State, context: &Context<'_>, seen: &Seen<'_>) -> Result<(), Refusal> {
