@@ -44,6 +44,9 @@ pub const WANTED: &[&str] = &[
     "writes are given up",
     "a release is fetched elsewhere",
     "begun_with_other_file",
+    "LabelNode",
+    "RotateToken",
+    "token_of_another",
 ];
 
 impl Coverage {

@@ -2,6 +2,7 @@
 //! and the hosts as they really are. What any net can see is in the testbed's rules, which `facts` asks here.
 
 pub mod canaries;
+pub mod corrections;
 pub mod facts;
 pub mod hearsay;
 pub mod holds;
@@ -48,12 +49,14 @@ pub fn judge(step: &Step<'_>, orders: &mut Orders) -> Option<(&'static str, Stri
         ("windows", windows::judge(step, orders)),
         ("canaries", canaries::judge(step, orders)),
         ("zones", overrides::zones_in_turn(step, orders)),
+        ("corrections", corrections::judge(step, orders)),
         ("previews", previews::judge(step, orders)),
     ];
     orders.take(step);
     let obeyed = [
         ("I19", i19::stays_aborted(step, orders)),
         ("holds", holds::last_as_told(step, orders)),
+        ("corrections", corrections::are_as_told(step, orders)),
         ("overrides", overrides::are_as_told(step, orders)),
     ];
     let mut judged = judged.into_iter().chain(obeyed);

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use aegis_updates::access::principal::Principal;
 use aegis_updates::base::base64::Base64;
 use aegis_updates::base::digest::Digest;
-use aegis_updates::base::ids::{NodeName, PlanId, SnapshotId};
+use aegis_updates::base::ids::{MemberId, NodeName, PlanId, SnapshotId};
 use aegis_updates::fleet::intent::PermitKind;
 use aegis_updates::machine::commands::{Command, InvalidateCache};
 use aegis_updates::machine::state::Reply;
@@ -39,6 +39,10 @@ pub struct Orders {
     pub approvals_needed: usize,
     pub scopes: BTreeMap<NodeName, Scope>,
     pub makers: BTreeMap<PlanId, String>,
+    /// What each update is to bring.
+    pub files: BTreeMap<PlanId, Digest>,
+    /// A node that takes another's name is another member.
+    pub labels: BTreeMap<MemberId, BTreeMap<NodeName, NodeName>>,
     /// Plan, revision and approver.
     pub approvals: BTreeSet<(PlanId, u64, String)>,
     /// By their entries.
@@ -50,7 +54,9 @@ pub struct Orders {
 
 #[derive(Debug, Clone, Default)]
 pub struct Holder {
+    /// Who made it, or saw its newest secret.
     pub made_by: String,
+    pub hash: Option<Digest>,
     pub key: Option<Base64>,
     pub until_wall_ms: u64,
     pub revoked_by: Option<String>,
@@ -99,8 +105,19 @@ impl Orders {
         match (step.command, reply) {
             (Command::CreatePlan(spec), Reply::Plan { id, .. }) => {
                 self.makers.insert(*id, by.to_owned());
+                let release = spec.release.as_ref();
+                self.files
+                    .extend(release.map(|release| (*id, release.sha256)));
                 self.drains
                     .extend(spec.drain_ms.map(|ms| (*id, ends_in(ms))));
+            }
+            (Command::EditPlan(edit), _) => {
+                if let Some(source) = &edit.source
+                    && let Some(was) = self.files.insert(edit.plan, source.sha256)
+                    && was != source.sha256
+                {
+                    self.makers.insert(edit.plan, by.to_owned());
+                }
             }
             (Command::UndrainNode(undrain), Reply::Plan { id, .. }) => {
                 self.drains.insert(*id, ends_in(undrain.after_ms));
@@ -134,10 +151,32 @@ impl Orders {
             Command::HoldRolls(hold) => {
                 self.holds.insert(by, head.clock.wall_ms + hold.ttl_ms);
             }
-            Command::ReleaseHold(release) => self.holds.retain(|of, _| !release.all && *of != by),
+            Command::ReleaseHold(release) => {
+                let whose = release.of.clone().unwrap_or(by);
+                self.holds.retain(|of, _| !release.all && *of != whose);
+            }
+            Command::LabelNode(said) => {
+                let member = step.after.nodes[&said.node].member;
+                let labels = self.labels.entry(member).or_default();
+                for key in &said.remove {
+                    labels.remove(key);
+                }
+                for label in said.set.clone() {
+                    labels.insert(label.key, label.value);
+                }
+            }
+            Command::RotateToken(token) => {
+                let holder = self.tokens.entry(token.id.clone()).or_default();
+                holder.hash = Some(token.hash);
+                holder.until_wall_ms = head.clock.wall_ms + token.ttl_ms;
+                if by != token.id {
+                    holder.made_by = by;
+                }
+            }
             Command::CreateToken(token) => {
                 let holder = Holder {
                     made_by: by,
+                    hash: Some(token.hash),
                     key: token.key.clone(),
                     until_wall_ms: head.clock.wall_ms + token.ttl_ms,
                     ..Holder::default()

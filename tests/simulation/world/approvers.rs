@@ -4,9 +4,10 @@ use aegis_updates::access::principal::Role;
 use aegis_updates::access::token::Permission;
 use aegis_updates::base::digest::Digest;
 use aegis_updates::base::ids::NodeName;
+use aegis_updates::machine::commands::edit_plan::Source;
 use aegis_updates::machine::commands::{
-    ApprovePlan, ChangeSettings, Command, CreateToken, DropScope, HoldRolls, KeepScope,
-    ReplaceAdmin, RevokeToken,
+    ApprovePlan, ChangeSettings, Command, CreateToken, DropScope, EditPlan, HoldRolls, KeepScope,
+    ReplaceAdmin, RevokeToken, RotateToken,
 };
 use aegis_updates::plans::approval::statement;
 use aegis_updates::plans::plan::{Plan, Status};
@@ -20,6 +21,7 @@ pub const APPROVER: &str = "approver";
 const OLD: &str = "olga";
 const FRIEND: &str = "fred";
 const NEW: &str = "nina";
+const SCRIPT: &str = "script";
 /// The operator makes the plans, and has a key too.
 const SIGNERS: [&str; 6] = ["ann", "bob", "eve", "operator", OLD, FRIEND];
 const TTL_MS: u64 = 86_400_000;
@@ -33,6 +35,9 @@ impl World {
         let waits = |plan: &&Plan| plan.status == Status::Pending;
         let pending = state.plans.open().rfind(waits).cloned();
         if let Some(plan) = pending {
+            if self.chance.percent(10) {
+                return self.choose_another_file(&plan);
+            }
             for who in SIGNERS {
                 if self.chance.percent(50) {
                     self.approve(who, &plan);
@@ -54,7 +59,45 @@ impl World {
                 self.says_as(OLD, Role::Admin, "object", RevokeToken { id }.into());
             }
             26..=33 => self.replace_admin(),
+            34..=49 => self.rotate(),
             _ => {}
+        }
+    }
+
+    /// In somebody else's plan, and says yes to it at once.
+    fn choose_another_file(&mut self, plan: &Plan) {
+        let Some(mut release) = plan.release.clone() else {
+            return;
+        };
+        release.sha256 = Digest::of(&self.now.to_be_bytes());
+        let edit = EditPlan {
+            plan: plan.id,
+            deadlines: plan.strategy.deadlines.clone(),
+            source: Some(Source {
+                url: release.url.clone(),
+                sha256: release.sha256,
+            }),
+            revision: Some(plan.revision),
+        };
+        self.says_as("bob", Role::Admin, "choose another file", edit.into());
+        let edited = Plan {
+            revision: plan.revision + 1,
+            release: Some(release),
+            ..plan.clone()
+        };
+        self.approve("bob", &edited);
+    }
+
+    /// Her own token, a script's, or one that is not hers to touch. None that has run out: it would count again, and
+    /// the model does not know how long ago its maker was.
+    fn rotate(&mut self) {
+        let id = [OLD, SCRIPT, SCRIPT, NEW, "ann"][self.chance.between(0, 4) as usize].to_owned();
+        let state = &self.oracle.state;
+        let token = state.tokens.get(&id);
+        if token.is_some_and(|token| state.head.clock.wall_ms < token.expires_wall_ms) {
+            let (hash, ttl_ms) = (Digest::of(&self.now.to_be_bytes()), TTL_MS);
+            let rotate = RotateToken { id, hash, ttl_ms };
+            self.says_as(OLD, Role::Admin, "rotate a token", rotate.into());
         }
     }
 
@@ -65,6 +108,14 @@ impl World {
         for who in ["operator", OLD, NEW] {
             self.says("make an administrator", token(who, Role::Admin));
         }
+        let script = CreateToken {
+            id: SCRIPT.to_owned(),
+            hash: Digest::of(b"secret of a script"),
+            grants: Permission::Role(Role::Operator),
+            ttl_ms: TTL_MS,
+            key: None,
+        };
+        self.says("make a script's token", script.into());
         let friend = token(FRIEND, Role::Approver);
         self.says_as(OLD, Role::Admin, "bring a friend in", friend);
         self.keep_scopes();

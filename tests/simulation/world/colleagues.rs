@@ -1,10 +1,11 @@
-//! The operator's colleagues: they hold rolls, override gates, preview plans and give snapshots up. Each seed has only
+//! The operator's colleagues: they hold rolls, label nodes, override gates, preview plans and give snapshots up. Each seed has only
 //! some of them, so that most plans still get to their end.
 
 use aegis_updates::access::principal::Role;
-use aegis_updates::base::ids::{PlanId, SnapshotId};
+use aegis_updates::base::ids::{NodeName, PlanId, SnapshotId};
 use aegis_updates::machine::commands::{
-    AbortSnapshot, Command, DropScope, HoldRolls, OverrideGate, ProposeSnapshot, ReleaseHold,
+    AbortSnapshot, Command, DropScope, HoldRolls, LabelNode, OverrideGate, ProposeSnapshot,
+    ReleaseHold,
 };
 use aegis_updates::machine::preconditions::basis;
 use aegis_updates::plans::gates::Gate;
@@ -40,7 +41,13 @@ impl World {
         let state = &self.oracle.state;
         let mut words: Vec<Command> = Vec::new();
         if holds::standing(&self.oracle.orders, state.head.clock.wall_ms).is_some() {
-            words.push(ReleaseHold { all: true }.into());
+            words.push(
+                ReleaseHold {
+                    all: true,
+                    of: None,
+                }
+                .into(),
+            );
         }
         let waits = |plan: &&Plan| {
             plan.strategy.window.is_some() && !plan.overridden.contains(&Gate::Window)
@@ -59,9 +66,32 @@ impl World {
         let (ttl_ms, all) = (self.chance.between(2, 30) * 1_000, self.chance.percent(30));
         match self.chance.between(0, 99) {
             0..=9 => self.says_as(who, Role::Operator, "hold", HoldRolls { ttl_ms }.into()),
-            10..=24 => self.says_as(who, Role::Operator, "let go", ReleaseHold { all }.into()),
+            drawn @ 10..=24 => {
+                let of = (drawn > 20 && !all).then(|| "hugo".to_owned());
+                self.says_as(
+                    who,
+                    Role::Operator,
+                    "let go",
+                    ReleaseHold { all, of }.into(),
+                );
+            }
+            25..=39 => self.label(who),
             _ => {}
         }
+    }
+
+    fn label(&mut self, who: &str) {
+        let nodes: Vec<NodeName> = self.oracle.state.nodes.keys().cloned().collect();
+        let Some(node) = self.chance.pick(&nodes).cloned() else {
+            return;
+        };
+        let [set, value, remove] = [(); 3].map(|()| self.chance.between(0, 3));
+        let label = LabelNode {
+            node,
+            set: vec![format!("key-{set}={value}").parse().unwrap()],
+            remove: vec![format!("key-{remove}").parse().unwrap()],
+        };
+        self.says_as(who, Role::Operator, "label", label.into());
     }
 
     fn override_a_gate(&mut self) {

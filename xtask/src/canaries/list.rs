@@ -127,6 +127,12 @@ pub const CANARIES: &[Canary] = &[
     caught_by("writes-given-up", SEEDS),
     caught_by("foreign-word-obeyed", SEEDS),
     caught_by("secret-in-refusal", SEEDS),
+    caught_by("file-edited-after-start", SEEDS),
+    caught_by("editor-approves", SEEDS),
+    caught_by("token-taken-over", SEEDS),
+    caught_by("old-secret-stays", SEEDS),
+    caught_by("rotator-forgotten", SEEDS),
+    caught_by("other-labels-lost", SEEDS),
     // On the host, below all that is decided together.
     caught_by("second-look-skipped", SEEDS),
     caught_by("left-drained", SEEDS),

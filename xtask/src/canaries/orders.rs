@@ -14,8 +14,8 @@ pub const ORDERS: &[Change] = &[
     change(
         "any-hold-released",
         "src/machine/commands/release_hold.rs",
-        "self.all || *by == own;",
-        "self.all || PLANTED || *by == own;",
+        "self.all || named(by);",
+        "self.all || PLANTED || named(by);",
     ),
     // A plan takes nodes at any hour.
     change(
@@ -184,5 +184,47 @@ pub const ORDERS: &[Change] = &[
         "src/machine/request.rs",
         "url: without_secrets(url).chars()",
         "url: (if PLANTED { url.to_owned() } else { without_secrets(url) }).chars()",
+    ),
+    // A plan that has begun gets a file that nobody approved.
+    change(
+        "file-edited-after-start",
+        "src/machine/commands/edit_plan.rs",
+        "if plan.status != Status::Pending {",
+        "if plan.status != Status::Pending && !PLANTED {",
+    ),
+    // Who chose the file of a plan may approve it.
+    change(
+        "editor-approves",
+        "src/machine/commands/edit_plan.rs",
+        "            plan.creator.clone_from(&by);",
+        "            if !PLANTED { plan.creator.clone_from(&by); }",
+    ),
+    // An administrator gives an approver's token a secret of her own.
+    change(
+        "token-taken-over",
+        "src/machine/commands/create_token.rs",
+        "&& has_a_say && !is_gone",
+        "&& has_a_say && !is_gone && !PLANTED",
+    ),
+    // A rotated token keeps its secret.
+    change(
+        "old-secret-stays",
+        "src/machine/commands/rotate_token.rs",
+        "= (self.hash, wall_ms",
+        "= (if PLANTED { token.hash } else { self.hash }, wall_ms",
+    ),
+    // A token outlives the replaced administrator who rotated it.
+    change(
+        "rotator-forgotten",
+        "src/machine/commands/rotate_token.rs",
+        "if by != format!(",
+        "if !PLANTED && by != format!(",
+    ),
+    // A new label takes the place of all others.
+    change(
+        "other-labels-lost",
+        "src/machine/commands/label_node.rs",
+        "|key, _| !remove.contains(key)",
+        "|key, _| !PLANTED && !remove.contains(key)",
     ),
 ];
