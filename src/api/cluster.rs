@@ -235,3 +235,18 @@ pub struct LetGo {
     #[serde(default)]
     pub all: bool,
 }
+
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct Holds {
+    pub holds: Vec<Held>,
+    pub stale_ms: Option<u64>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct Held {
+    /// Each person has one hold, called as the journal calls them.
+    pub id: String,
+    pub by: String,
+    pub reason: String,
+    pub until: Option<String>,
+}

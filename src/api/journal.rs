@@ -10,6 +10,7 @@ use utoipa::ToSchema;
 
 use super::when::{rfc3339, wall_ms};
 use crate::base::digest::Digest;
+use crate::base::ids::NodeName;
 use crate::base::text::{described_as_text, serde_as_text};
 use crate::journal::fact::Fact;
 use crate::journal::family::Family;
@@ -56,6 +57,20 @@ pub struct Record {
     pub told: Option<String>,
     /// SHA-256 over the chain of the record before and this record.
     pub chain: Digest,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Verified {
+    /// Whose copy was checked.
+    pub node: NodeName,
+    pub intact: bool,
+    /// What is wrong with it.
+    pub broken: Option<String>,
+    /// That are kept there.
+    pub records: u64,
+    /// Of the newest record, as the log says. The same on every member that is equally far.
+    pub chain: Digest,
+    pub stale_ms: Option<u64>,
 }
 
 /// A fact, also one that only a newer member knows.

@@ -1,6 +1,7 @@
 //! Requests and answers of the API, each typed once: the server makes them, the client and the command line
 //! read them, and the API's document describes them. A name or shape that changes here changes for all.
 
+pub mod again;
 pub mod cache;
 pub mod cluster;
 pub mod journal;

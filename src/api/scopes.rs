@@ -5,11 +5,13 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::journal::Record;
 use crate::base::failure::Class;
 use crate::base::ids::{NodeName, PlanId};
+use crate::base::text::few;
 use crate::machine::standing::{Residency, Standing, Transition, decisive};
 use crate::machine::state::State;
-use crate::plans::plan::Plan;
+use crate::plans::plan::{self, Plan};
 use crate::plans::progress::Status;
 use crate::scopes::{self, RollbackPreference};
 
@@ -39,6 +41,14 @@ pub struct ShownScope {
     pub stale_ms: Option<u64>,
 }
 
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct Partitions {
+    /// The scope's update that was executed last; null where there is none.
+    pub plan: Option<PlanId>,
+    /// When a host was cut off during it, and when it was heard again; the newest first.
+    pub records: Vec<Record>,
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Scope {
     pub name: NodeName,
@@ -53,7 +63,12 @@ pub struct Scope {
     pub transition: Transition,
     /// The newest update of these nodes.
     pub plan: Option<PlanId>,
-    /// Why that failed, goes back or went back.
+    /// The updates of any of these nodes that are not executed yet.
+    #[serde(default)]
+    pub waiting: Vec<PlanId>,
+    /// The one that was executed last.
+    pub begun: Option<PlanId>,
+    /// Why `plan` failed, goes back or went back.
     pub failure: Option<Class>,
     /// That update is a hard fork: what runs it must not meet what runs an older release.
     pub partition_required: bool,
@@ -86,6 +101,14 @@ impl Scope {
             transition,
         } = Standing::of(state, nodes);
         let (_, update) = decisive(state, nodes);
+        let updates = || {
+            state.plans.values().filter(|plan| {
+                let names = plan.asked_nodes.as_ref();
+                plan.is_update() && names.is_none_or(|names| !names.is_disjoint(nodes))
+            })
+        };
+        let waiting = updates().filter(|plan| plan.status == plan::Status::Pending);
+        let begun = updates().filter_map(|plan| Some((plan.executed_wall_ms?, plan.id)));
         let there = nodes.iter().filter_map(|name| state.nodes.get(name));
         Self {
             name: name.clone(),
@@ -105,8 +128,49 @@ impl Scope {
             residency,
             transition,
             plan: update.map(|plan| plan.id),
+            waiting: waiting.map(|plan| plan.id).collect(),
+            begun: begun.max().map(|(_, id)| id),
             failure: update.and_then(|plan| failure(state, plan)),
         }
+    }
+
+    /// The update that an approval is for, or why nobody can say. Nobody signs what was guessed.
+    pub fn to_approve(&self) -> Result<PlanId, String> {
+        let name = &self.name;
+        match self.waiting[..] {
+            [only] => Ok(only),
+            [] => Err(format!("no update waits in {name}")),
+            _ => {
+                let several: Vec<String> = self.waiting.iter().map(PlanId::to_string).collect();
+                Err(format!(
+                    "{} wait in {name}, say which: `aegis-updates plan approve PLAN --key FILE`",
+                    few(&several)
+                ))
+            }
+        }
+    }
+
+    pub fn newest_begun(&self) -> Result<PlanId, String> {
+        let none = || format!("no update has begun on the nodes of {} yet", self.name);
+        self.begun.ok_or_else(none)
+    }
+
+    /// That a plan with these nodes may be taken back in this scope's name. Whoever names a scope means no other node.
+    pub fn check_own<'a>(
+        &self,
+        id: PlanId,
+        nodes: impl Iterator<Item = &'a NodeName>,
+    ) -> Result<(), String> {
+        let others = nodes.filter(|node| !self.nodes.contains(node));
+        let others: Vec<&str> = others.map(NodeName::as_str).collect();
+        if others.is_empty() {
+            return Ok(());
+        }
+        Err(format!(
+            "the newest update of {} is {id}, which is also for {}\n  to take all of it back: `aegis-updates rollback {id}`",
+            self.name,
+            few(&others)
+        ))
     }
 }
 

@@ -11,6 +11,8 @@ pub struct Version;
 pub struct Url;
 /// Under which a value is cached.
 pub struct CacheKey;
+/// Who holds rolls.
+pub struct Holder;
 
 described_as_text!(
     Lifetime,
@@ -35,4 +37,10 @@ described_as_text!(
     "^[a-zA-Z0-9][ -~]{0,254}$",
     "shop/price list",
     "Under which a value is cached: up to 255 printable ASCII characters, the first a letter or a digit."
+);
+described_as_text!(
+    Holder,
+    "^.+$",
+    "anna@db1",
+    "Whose hold it is: the `id` that `GET /holds` gives."
 );

@@ -195,6 +195,9 @@ pub struct ServeArgs {
     /// The file that holds a join token; used while this host belongs to no cluster
     #[arg(long)]
     pub join: Option<PathBuf>,
+    /// To try it out: where this host belongs to no cluster, form one of it alone, and print its administrator's token
+    #[arg(long, conflicts_with = "join")]
+    pub dev: bool,
     /// Instead of `node.data_dir`
     #[arg(long)]
     pub data_dir: Option<PathBuf>,

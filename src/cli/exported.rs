@@ -6,8 +6,12 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use super::exit::Failure;
-use crate::api::journal::{Place, Record};
+use super::args::Format;
+use super::exit::{Exit, Failure};
+use super::output::{self, Column, columns};
+use super::say::{data, note};
+use super::{Done, Session};
+use crate::api::journal::{Place, Record, Verified};
 use crate::api::records::Records;
 use crate::base::digest::Digest;
 use crate::base::ids::{NodeName, SnapshotId};
@@ -40,6 +44,33 @@ pub struct Taken {
 #[derive(Serialize, Deserialize)]
 pub struct Head {
     pub backup: Records,
+}
+
+const VERIFIED: &[Column<Verified>] = columns![Verified: "node" node,];
+
+/// The member checks what it would export.
+pub async fn verify_kept(session: &Session) -> Done {
+    let found: Verified = session.client.get("/journal/verify").await?;
+    let Verified {
+        node,
+        records,
+        chain,
+        ..
+    } = &found;
+    match (session.globals.output, &found.broken) {
+        (Format::Table, None) => data(&format!(
+            "{records} records on {node}: nothing was changed, and none is missing\nchain: {chain}"
+        )),
+        (Format::Table, Some(what)) => note!(
+            "the journal on {node} is damaged: {what}\n  help: export it at another member; then `aegis-updates cluster remove {node}`, and let it join anew"
+        ),
+        (format, _) => output::fields(format, &found, &found, VERIFIED),
+    }
+    Ok(if found.intact {
+        Exit::Reached
+    } else {
+        Exit::Refused
+    })
 }
 
 /// `Err`: it cannot be read; or what is wrong with it.

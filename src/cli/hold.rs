@@ -6,8 +6,9 @@ use super::Session;
 use super::exit::Failure;
 use super::say::note;
 use crate::api;
-use crate::api::cluster::{Hold, LetGo};
+use crate::api::cluster::{Hold, Holds, LetGo};
 use crate::base::duration::Millis;
+use crate::base::text::few;
 
 #[derive(Debug, Subcommand)]
 pub enum HoldVerb {
@@ -22,6 +23,9 @@ pub enum HoldVerb {
         /// Also what others hold up
         #[arg(long)]
         all: bool,
+        /// Only what this colleague holds up
+        #[arg(long, value_name = "NAME", conflicts_with = "all")]
+        of: Option<String>,
     },
 }
 
@@ -37,12 +41,34 @@ pub async fn run(session: &Session, verb: HoldVerb) -> Result<(), Failure> {
             client.post::<api::Done>("/holds", &Hold { ttl }).await?;
             note!("nothing is rolled for {lasts}; `aegis-updates cluster release-hold` ends that");
         }
-        HoldVerb::ReleaseHold { all } => {
-            let done: api::Done = client.post("/holds/release", &LetGo { all }).await?;
-            match done.changed {
-                true => note!("releases may be rolled again"),
-                false => note!("nothing was on hold"),
-            }
+        HoldVerb::ReleaseHold { all, of } => release(session, all, of).await?,
+    }
+    Ok(())
+}
+
+async fn release(session: &Session, all: bool, of: Option<String>) -> Result<(), Failure> {
+    let client = &session.client;
+    let done: api::Done = match &of {
+        Some(of) => {
+            let encoded: String = of.bytes().map(|byte| format!("%{byte:02X}")).collect();
+            client.delete(&format!("/holds/{encoded}")).await?
+        }
+        None => client.post("/holds/release", &LetGo { all }).await?,
+    };
+    let Holds { holds, .. } = client.get("/holds").await?;
+    let others: Vec<&str> = holds.iter().map(|hold| hold.id.as_str()).collect();
+    match (done.changed, others.is_empty()) {
+        (true, true) => note!("releases may be rolled again"),
+        (false, true) => note!("nothing was on hold"),
+        (true, false) => note!(
+            "that hold has ended; rolls are still held by {}",
+            few(&others)
+        ),
+        (false, false) => {
+            let (of, others) = (of.unwrap_or_default(), few(&others));
+            return Err(Failure::NotConfirmed(format!(
+                "{of} has no hold; rolls are held by {others}"
+            )));
         }
     }
     Ok(())

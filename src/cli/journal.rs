@@ -48,7 +48,10 @@ pub enum JournalVerb {
     /// Every record, oldest first, as JSON lines
     Export,
     /// Check that an export is as it was recorded: nothing changed, nothing missing in between
-    Verify { file: PathBuf },
+    Verify {
+        /// Absent: the journal that the member holds which you ask
+        file: Option<PathBuf>,
+    },
     /// Let the members forget what an export has, up to a snapshot in it
     Prune {
         file: PathBuf,
@@ -115,7 +118,8 @@ pub async fn run(session: &Session, verbs: Verbs) -> Done {
         JournalVerb::List(asked) => list(session, &asked).await,
         JournalVerb::Follow { about } => follow(session, &about).await,
         JournalVerb::Export => export(session).await,
-        JournalVerb::Verify { file } => verify(&file),
+        JournalVerb::Verify { file: Some(file) } => verify(&file),
+        JournalVerb::Verify { file: None } => super::exported::verify_kept(session).await,
         JournalVerb::Prune { file, keep } => prune(session, &file, keep).await,
     }
 }
@@ -165,24 +169,6 @@ async fn page(session: &Session, words: Words, after: Option<Place>) -> Result<J
     }
     let path = format!("/journal?{}", query.finish());
     session.client.ask(&path).await
-}
-
-/// All that is kept of a plan, newest first.
-pub(super) async fn of_plan(session: &Session, plan: PlanId) -> Result<Journal, Error> {
-    let words = [
-        ("plan", plan.to_string()),
-        ("order", "newest".to_owned()),
-        ("limit", PAGE.to_string()),
-    ];
-    let mut whole = page(session, words.to_vec(), None).await?;
-    let is_first = |record: &Record| record.fact.name == "plan_created";
-    while whole.next_cursor.is_some() && !whole.records.last().is_some_and(is_first) {
-        let older = page(session, words.to_vec(), whole.next_cursor).await?;
-        whole.records.extend(older.records);
-        whole.next_cursor = older.next_cursor;
-    }
-    whole.next_cursor = None;
-    Ok(whole)
 }
 
 /// Where the journal ends now.

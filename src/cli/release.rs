@@ -5,6 +5,7 @@ mod one;
 use std::path::PathBuf;
 
 use clap::Subcommand;
+use semver::Version;
 use serde::Serialize;
 use serde_json::Value;
 
@@ -20,6 +21,7 @@ use crate::api::{self, Nothing};
 use crate::base::digest::Digest;
 use crate::http::releases::{ImportMetadata, TrustRepository};
 use crate::journal::words::scheduled;
+use crate::plans::version;
 
 #[derive(Debug, Subcommand)]
 pub enum Verbs {
@@ -44,12 +46,9 @@ pub enum ReleaseVerb {
         #[arg(long, value_name = "PATH")]
         copy: Option<PathBuf>,
     },
-    /// Take what is new in the trusted repository, and its newest release, from a copy on this machine, where the
-    /// cluster cannot read it
-    Import {
-        /// Its directory, or an archive of that
-        copy: PathBuf,
-    },
+    /// Carry releases in one file to a cluster that cannot read their repository
+    #[command(subcommand)]
+    Archive(ArchiveVerb),
     /// What can be rolled
     List,
     /// All that is signed of one release, and whether the cluster would roll it by itself
@@ -77,6 +76,25 @@ pub enum ReleaseVerb {
     Make(Make),
 }
 
+#[derive(Debug, Subcommand)]
+pub enum ArchiveVerb {
+    /// Pack all that a repository has signed, and the files of one release; needs no cluster
+    Export {
+        /// Of the repository
+        directory: PathBuf,
+        #[arg(value_parser = version::asked)]
+        version: Version,
+        /// A .tar.gz that is not there yet
+        #[arg(long, value_name = "FILE")]
+        out: PathBuf,
+    },
+    /// Take what is new in the trusted repository, and the newest release that can be rolled
+    Import {
+        /// What `export` made, or the directory of the repository, or any archive of that
+        copy: PathBuf,
+    },
+}
+
 const RELEASES: &[Column<Release>] = columns![Release:
     "VERSION" version, "PLATFORM" platform, "SIZE" size_bytes as bytes, "RUNS ON" runs_on as names,
     "COHORT" cohort, "NOTES" notes, "NOT FOR US" not_for_us,
@@ -94,7 +112,7 @@ pub async fn run(session: &Session, Verbs::Release(verb): Verbs) -> Done {
             return one::verify(session, &version, rebuilt.as_deref()).await;
         }
         ReleaseVerb::Upload { version, file } => upload(session, &version, file).await?,
-        ReleaseVerb::Import { copy } => import(session, copy).await?,
+        ReleaseVerb::Archive(verb) => archive(session, verb).await?,
         ReleaseVerb::Trust {
             root,
             at,
@@ -132,6 +150,25 @@ pub async fn run(session: &Session, Verbs::Release(verb): Verbs) -> Done {
         }
     }
     Ok(Exit::Reached)
+}
+
+async fn archive(session: &Session, verb: ArchiveVerb) -> Result<(), Failure> {
+    match verb {
+        ArchiveVerb::Import { copy } => import(session, copy).await,
+        ArchiveVerb::Export {
+            directory,
+            version,
+            out,
+        } => {
+            let packed = carried::pack(&directory, &version, &out).await;
+            packed.map_err(Failure::usage)?;
+            let out = out.display();
+            note!(
+                "{out} has {version}; at the cluster: `aegis-updates release archive import {out}`"
+            );
+            Ok(())
+        }
+    }
 }
 
 async fn list(session: &Session) -> Result<(), Failure> {
@@ -197,7 +234,7 @@ fn trusted(
 async fn import(session: &Session, copy: PathBuf) -> Result<(), Failure> {
     let files = carried::metadata(&copy).map_err(Failure::usage)?;
     let body = ImportMetadata { files };
-    let api::Done { changed } = session.client.post("/releases/metadata", &body).await?;
+    let api::Done { changed } = session.client.post("/releases", &body).await?;
     let known: Releases = session.client.get("/releases").await?;
     let newest = known.releases.first();
     let newest = newest.map_or("none", |release| release.version.as_str());
@@ -208,9 +245,15 @@ async fn import(session: &Session, copy: PathBuf) -> Result<(), Failure> {
     let can_be_rolled = |release: &&Release| {
         release.platform == platform() && release.not_for_us.is_none() && release.runs_on.is_empty()
     };
-    let Some(newest) = known.releases.iter().find(can_be_rolled) else {
+    let mut rollable = known.releases.iter().filter(can_be_rolled).peekable();
+    let Some(&newest) = rollable.peek() else {
         return Ok(());
     };
+    // An export has the files of one release. Of a copy without any, what is missing is told.
+    let there = carried::files(&copy).map_err(Failure::usage)?;
+    let newest = rollable
+        .find(|release| there.contains(&release.file_sha256))
+        .unwrap_or(newest);
     let version = &newest.version;
     sent::sent(session, copy, version).await?;
     note!("{version} lies in the cluster now; to roll it: `aegis-updates roll {version}`");

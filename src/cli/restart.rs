@@ -4,8 +4,9 @@ use clap::Args;
 
 use super::chosen::Chosen;
 use super::roll::{carry_out, pace, problems, with_cautions};
-use super::strategy::{StrategyArgs, given};
+use super::strategy::StrategyArgs;
 use super::{Done, Session};
+use crate::api::again::given;
 use crate::api::plans::{CreatePlan, Preview};
 use crate::base::duration::told;
 use crate::base::text::few;

@@ -13,10 +13,11 @@ use super::restart::{RestartArgs, restart};
 use super::rollback::{self, RollbackArgs};
 use super::say::note;
 use super::status::{WIDTH, wrapped};
-use super::strategy::{ReleaseStrategyArgs, given, inherited};
+use super::strategy::ReleaseStrategyArgs;
 use super::{Done, Session, approval, confirm, plan, sent, watch};
 use crate::api::Nothing;
-use crate::api::plan::{Plan, PlanStatus};
+use crate::api::again::given;
+use crate::api::plan::PlanStatus;
 use crate::api::plans::{CreatePlan, Execute, PlanWritten, Preview, ShownPlan, Written};
 use crate::api::summary::{Summary, Verdict};
 use crate::base::duration::told;
@@ -124,16 +125,7 @@ pub(super) async fn of_scope(session: &Session, scope: NodeName, mut args: RollA
 /// Another release in the place of this plan's: for its nodes and in its way, where nothing else is said.
 pub(super) async fn supersede(session: &Session, id: PlanId, release: Release) -> Done {
     let ShownPlan { plan, .. } = session.client.get(&format!("/plans/{id}")).await?;
-    let mut body = release.asked(session).await?;
-    if plan.kind == Kind::Update {
-        if body.nodes.is_none() && body.scope.is_none() && body.labels.is_empty() {
-            body.nodes = asked_nodes(&plan);
-        }
-        let mut before = plan.strategy.clone();
-        // Its backups are made, and a node that it has broken could make none.
-        before.snapshot &= plan.snapshot.is_none();
-        body.strategy = body.strategy.map(|typed| inherited(&before, typed));
-    }
+    let body = release.asked(session).await?.in_place_of(&plan);
     if plan.status == PlanStatus::Pending {
         check_successor(session, id, &body, false).await?;
         confirm::agree(session, &format!("Cancel {id}, which has not begun?"))?;
@@ -143,11 +135,6 @@ pub(super) async fn supersede(session: &Session, id: PlanId, release: Release) -
         make_way(session, Some(id), &body).await?;
     }
     update(session, body, false).await
-}
-
-fn asked_nodes(plan: &Plan) -> Option<Vec<String>> {
-    let names = plan.asked_nodes.as_ref()?;
-    Some(names.iter().map(ToString::to_string).collect())
 }
 
 /// What is wrong with the new one is found out before anything is cancelled.
@@ -175,19 +162,7 @@ pub(super) async fn go_on(session: &Session, id: &str) -> Done {
             "{id} is no update that has ended; a paused plan goes on with `aegis-updates plan resume`"
         )));
     }
-    let nodes = asked_nodes(&plan);
-    let body = CreatePlan {
-        version: plan.version,
-        // A query is not shown; the cluster finds the whole URL by the version.
-        binary_url: plan.binary_url.filter(|url| !url.contains('?')),
-        sha256: plan.sha256.map(|sha256| sha256.to_string()),
-        back_up_data: plan.back_up_data,
-        irreversible: plan.point_of_no_return.is_some(),
-        nodes,
-        strategy: Some(given(&plan.strategy)),
-        ..CreatePlan::of(Kind::Update)
-    };
-    update(session, body, false).await
+    update(session, CreatePlan::again(plan), false).await
 }
 
 async fn update(session: &Session, body: CreatePlan, detach: bool) -> Done {
@@ -371,7 +346,7 @@ pub(super) fn problems(preview: &Preview) -> Vec<String> {
     if !found.is_empty() {
         found.push(
             "if no web server can be reached from there, bring it: `aegis-updates roll VERSION --file FILE`, or \
-             `aegis-updates release import COPY` for signed releases"
+             `aegis-updates release archive import COPY` for signed releases"
                 .to_owned(),
         );
     }

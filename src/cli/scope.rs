@@ -10,16 +10,12 @@ use super::exit::{Exit, Failure};
 use super::output::{self, Column, columns};
 use super::roll::{self, RollArgs};
 use super::say::note;
-use super::{Done, Session, approval, journal, records, rollback};
+use super::{Done, Session, approval, records, rollback};
 use crate::api;
-use crate::api::plan::{Plan, PlanStatus};
-use crate::api::plans::Plans;
-use crate::api::scopes::{KeepScope, Scope, Scopes, ShownScope};
-use crate::api::when::wall_ms;
+use crate::api::plans::ShownPlan;
+use crate::api::scopes::{KeepScope, Partitions, Scope, Scopes, ShownScope};
 use crate::base::ids::NodeName;
-use crate::base::text::few;
 use crate::machine::standing::{Residency, Transition};
-use crate::plans::spec::Kind;
 use crate::scopes::RollbackPreference;
 
 #[derive(Debug, Subcommand)]
@@ -131,64 +127,30 @@ pub async fn run(session: &Session, Verbs::Scope(verb): Verbs) -> Done {
     Ok(Exit::Reached)
 }
 
-/// The scope, and the updates that are for any of its nodes, newest first.
-async fn updates(session: &Session, name: &NodeName) -> Result<(Scope, Vec<Plan>), Failure> {
+async fn shown(session: &Session, name: &NodeName) -> Result<Scope, Failure> {
     let ShownScope { scope, .. } = session.client.get(&format!("/scopes/{name}")).await?;
-    let Plans { mut plans, .. } = session.client.get("/plans").await?;
-    plans.retain(|plan| {
-        let names = plan.asked_nodes.as_ref();
-        plan.kind == Kind::Update && names.is_none_or(|names| !names.is_disjoint(&scope.nodes))
-    });
-    Ok((scope, plans))
+    Ok(scope)
 }
 
-/// The newest that has begun.
-async fn begun(session: &Session, name: &NodeName) -> Result<(Scope, Plan), Failure> {
-    let (scope, plans) = updates(session, name).await?;
-    let begun = plans.into_iter().filter(|plan| plan.executed_at.is_some());
-    let newest = begun.max_by_key(|plan| plan.executed_at.as_deref().and_then(wall_ms));
-    let none = || Failure::usage(format!("no update has begun on the nodes of {name} yet"));
-    Ok((scope, newest.ok_or_else(none)?))
-}
-
-/// Nobody signs what was guessed.
 async fn approve(session: &Session, name: &NodeName, key: &Path) -> Done {
-    let (_, plans) = updates(session, name).await?;
-    let waiting = plans
-        .iter()
-        .filter(|plan| plan.status == PlanStatus::Pending);
-    let waiting: Vec<String> = waiting.map(|plan| plan.id.to_string()).collect();
-    match &waiting[..] {
-        [only] => approval::approve(session, only, key).await,
-        [] => Err(Failure::usage(format!("no update waits in {name}"))),
-        several => Err(Failure::usage(format!(
-            "{} wait in {name}, say which: `aegis-updates plan approve PLAN --key FILE`",
-            few(several)
-        ))),
-    }
+    let plan = shown(session, name).await?.to_approve();
+    approval::approve(session, &plan.map_err(Failure::usage)?.to_string(), key).await
 }
 
-/// Whoever names a scope means no other node.
 async fn take_back(session: &Session, name: &NodeName) -> Done {
-    let (scope, plan) = begun(session, name).await?;
-    let id = plan.id;
-    let others = plan.nodes.iter().map(|node| &node.node);
-    let others = others.filter(|node| !scope.nodes.contains(node));
-    let others: Vec<&str> = others.map(NodeName::as_str).collect();
-    if !others.is_empty() {
-        return Err(Failure::NotConfirmed(format!(
-            "the newest update of {name} is {id}, which is also for {}\n  to take all of it back: `aegis-updates rollback {id}`",
-            few(&others)
-        )));
-    }
+    let scope = shown(session, name).await?;
+    let id = scope.newest_begun().map_err(Failure::usage)?;
+    let ShownPlan { plan, .. } = session.client.get(&format!("/plans/{id}")).await?;
+    let nodes = plan.nodes.iter().map(|node| &node.node);
+    scope.check_own(id, nodes).map_err(Failure::NotConfirmed)?;
     rollback::rollback(session, Some(id.to_string())).await
 }
 
 async fn partitions(session: &Session, name: &NodeName) -> Result<(), Failure> {
-    let id = begun(session, name).await?.1.id;
-    let mut found = journal::of_plan(session, id).await?;
-    let is_meant = |fact: &str| matches!(fact, "cut_off" | "heard_again");
-    found.records.retain(|record| is_meant(&record.fact.name));
+    let id = shown(session, name).await?.newest_begun();
+    let id = id.map_err(Failure::usage)?;
+    let path = format!("/scopes/{name}/partitions");
+    let found: Partitions = session.client.get(&path).await?;
     match session.globals.output {
         Format::Table if found.records.is_empty() => note!("no host was cut off during {id}"),
         Format::Table => output::line(&records::lines(&found.records).join("\n")),

@@ -69,7 +69,7 @@ async fn send(
             true => format!("{shown} has no file of {version}: pack `targets` with it"),
             false => format!(
                 "{shown} is a release repository, and this cluster knows no {version} of it: \
-                 `aegis-updates release import {shown}`; `release trust` comes first"
+                 `aegis-updates release archive import {shown}`; `release trust` comes first"
             ),
         }));
     }
@@ -103,7 +103,7 @@ fn lying_in(repository: &Path, version: &str, signed: Option<Digest>) -> Result<
     let absent = || {
         let repository = repository.display();
         Failure::usage(format!(
-            "{repository} has no release {version} that this cluster knows: `aegis-updates release import {repository}`"
+            "{repository} has no release {version} that this cluster knows: `aegis-updates release archive import {repository}`"
         ))
     };
     let digest = signed.ok_or_else(absent)?.to_string();

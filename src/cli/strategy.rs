@@ -133,63 +133,13 @@ pub fn default_of(field: &str) -> Option<String> {
     }
 }
 
-/// The API's `strategy`, from its flags.
-pub fn given(flags: &impl Serialize) -> Value {
-    // Flags are plain data with text keys, which JSON always holds.
-    without_absent(serde_json::to_value(flags).unwrap_or_default())
-}
-
-/// The strategy of another plan, under what was `typed`. What was allowed for its release is not for the next, and of a
-/// hard fork only the times fit any other.
-pub fn inherited(before: &Strategy, typed: Value) -> Value {
-    let kept = match before.hard_fork {
-        true => Strategy {
-            deadlines: before.deadlines.clone(),
-            ..Strategy::default()
-        },
-        false => Strategy {
-            allow_downgrade: false,
-            allow_drift: false,
-            ..before.clone()
-        },
-    };
-    let mut whole = given(&kept);
-    lay_over(&mut whole, typed);
-    whole
-}
-
-fn lay_over(whole: &mut Value, typed: Value) {
-    match (whole, typed) {
-        (Value::Object(whole), Value::Object(typed)) => {
-            for (name, value) in typed {
-                lay_over(whole.entry(name).or_insert(Value::Null), value);
-            }
-        }
-        (whole, typed) => *whole = typed,
-    }
-}
-
-/// No flag, no field.
-fn without_absent(value: Value) -> Value {
-    let Value::Object(fields) = value else {
-        return value;
-    };
-    let fields = fields
-        .into_iter()
-        .map(|(name, value)| (name, without_absent(value)));
-    let left_out = |value: &Value| match value {
-        Value::Array(items) => items.is_empty(),
-        value => matches!(value, Value::Null | Value::Bool(false)),
-    };
-    Value::Object(fields.filter(|(_, value)| !left_out(value)).collect())
-}
-
 #[cfg(test)]
 mod tests {
     use clap::Parser;
     use serde_json::json;
 
-    use super::{ReleaseStrategyArgs, given, inherited};
+    use super::ReleaseStrategyArgs;
+    use crate::api::again::{given, inherited};
     use crate::plans::strategy::{OnNodeFailure, Strategy};
 
     #[derive(Parser)]

@@ -13,6 +13,7 @@ use utoipa::ToSchema;
 
 use super::watcher::Watcher;
 use crate::access::principal::Principal;
+use crate::agent::binary::shared::Piece;
 use crate::agent::binary::upload::Upload;
 use crate::agent::trust::{self, Read};
 use crate::base::digest::Digest;
@@ -60,6 +61,11 @@ pub trait Service: Send + Sync + 'static {
         sha256: Digest,
         upload: Upload,
     ) -> BoxFuture<'_, Result<Digest, String>>;
+
+    /// What this member has of a program, from `offset` on.
+    fn artifact(&self, _sha256: Digest, _offset: u64) -> BoxFuture<'_, Option<Piece>> {
+        Box::pin(std::future::ready(None))
+    }
 
     /// What a release repository has, checked by this member's host from its own root on, else why it is not trusted.
     fn read_repository(

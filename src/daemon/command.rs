@@ -154,6 +154,7 @@ async fn serve(args: ServeArgs) -> Exit {
     let ServeArgs {
         config: path,
         join,
+        dev,
         data_dir,
         listen,
         insecure_plaintext,
@@ -171,6 +172,9 @@ async fn serve(args: ServeArgs) -> Exit {
     if !sound(&config) {
         return Exit::Configuration;
     }
+    if dev && let Err(exit) = form_alone(&config) {
+        return exit;
+    }
     let join = match join.as_deref().map(ticket).transpose() {
         Ok(join) => join,
         Err(exit) => return exit,
@@ -185,6 +189,27 @@ async fn serve(args: ServeArgs) -> Exit {
     match daemon::serve(config, options).await {
         Ok(()) => Exit::Reached,
         Err(error) => failed(exit_of(&error), error),
+    }
+}
+
+/// Typed on three hosts it would make three clusters, of which each takes its database down without asking the others.
+fn form_alone(config: &Config) -> Result<(), Exit> {
+    if !config.listen.members.ip().is_loopback() {
+        let why = "--dev is for one machine, and listen.members is not at loopback; a cluster is formed by \
+                   `aegis-updates cluster init`";
+        return Err(failed(Exit::Configuration, why));
+    }
+    match form::init(config, None) {
+        Ok(formed) => {
+            let cluster = &formed.identity.cluster;
+            note!(
+                "cluster {cluster} is formed, of this host alone; the administrator's token, shown once:"
+            );
+            say::data(formed.token.reveal());
+            Ok(())
+        }
+        Err(form::Error::Member { .. }) => Ok(()),
+        Err(error) => Err(failed_to_form(error)),
     }
 }
 

@@ -103,8 +103,9 @@ pub fn members(state: &State, view: &ClusterView, candidate: &Node) -> Result<()
         false => format!("; behind or silent: {}", behind.join(", ")),
     };
     let detail = format!(
-        "{} voting daemons would go on without the host of {}, and {needed} must{missing}",
+        "{} of {} voting daemons would go on without the host of {}, and {needed} must{missing}",
         able.len(),
+        configured.len(),
         candidate.name,
     );
     Err(BlockedGate::new(Gate::Members, detail))

@@ -125,7 +125,7 @@ fn not_signed(read: &Read, version: &Version, url: &str, is_reached: bool) -> Pr
         None => refused(format!(
             "this cluster knows no release {version} of {url}, which it does not reach now{newest}"
         ))
-        .help("bring a new copy: `aegis-updates release import COPY`"),
+        .help("bring a new copy: `aegis-updates release archive import COPY`"),
     }
 }
 

@@ -1,15 +1,13 @@
 //! Rolls on hold: for an incident, a holiday.
 
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
-
-use super::call::{Call, duration, within};
+use super::call::{Call, clipped, duration, within};
 use super::error::Problem;
 use super::route::routes;
 use crate::api::Done;
-use crate::api::cluster::{Hold, LetGo};
+use crate::api::cluster::{Held, Hold, Holds, LetGo};
 use crate::api::when::rfc3339;
 use crate::base::duration::Millis;
+use crate::journal::record::who;
 use crate::machine::commands::{HoldRolls, ReleaseHold};
 use crate::machine::held;
 
@@ -20,24 +18,13 @@ routes! {
     GET "/holds" Viewer "Who has nothing rolled, why, and until when" list;
     POST "/holds" Operator "Have nothing rolled for a while" hold;
     POST "/holds/release" Operator "Let releases be rolled again" release;
-}
-
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
-struct Holds {
-    holds: Vec<Held>,
-    stale_ms: Option<u64>,
-}
-
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
-struct Held {
-    by: String,
-    reason: String,
-    until: Option<String>,
+    DELETE "/holds/{hold}" Operator "End one person's hold, and leave the others" release_one;
 }
 
 async fn list(call: Call) -> Result<Holds, Problem> {
     let reading = call.read().await?;
     let holds = held::holds(&reading.state).map(|(by, hold)| Held {
+        id: who(by).to_owned(),
         by: by.clone(),
         reason: hold.reason.clone(),
         until: rfc3339(hold.until_wall_ms),
@@ -54,5 +41,15 @@ async fn hold(call: Call, body: Hold) -> Result<Done, Problem> {
 }
 
 async fn release(call: Call, body: LetGo) -> Result<Done, Problem> {
-    Ok(call.submit(ReleaseHold { all: body.all }).await?.into())
+    let (all, of) = (body.all, None);
+    Ok(call.submit(ReleaseHold { all, of }).await?.into())
+}
+
+/// One that is not there has ended, whoever else holds rolls.
+async fn release_one(call: Call) -> Result<Done, Problem> {
+    let of = Some(clipped(call.param("hold")));
+    match call.submit(ReleaseHold { all: false, of }).await {
+        Err(problem) if problem.body.code == "held_by_others" => Ok(Done { changed: false }),
+        released => Ok(released?.into()),
+    }
 }

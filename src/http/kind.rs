@@ -82,6 +82,14 @@ kinds! {
         "roll what `aegis-updates release list` shows; a host runs others only with origins.allow_unsigned in its own configuration",
     ArtifactRefused UNPROCESSABLE_ENTITY "artifact_refused"
         "mend what it says, and repeat it",
+    NoArtifact NOT_FOUND "no_artifact"
+        "ask another member; one whose origins.shares is false sends nothing",
+    NoSuchRelease NOT_FOUND "no_such_release"
+        "`aegis-updates release list` shows what is signed",
+    BeyondTheEnd RANGE_NOT_SATISFIABLE "beyond_the_end"
+        "ask for bytes that the file has",
+    NoPlanMeant CONFLICT "no_plan_meant"
+        "name the plan, below /plans; `aegis-updates plan list` shows them",
     NoLog NOT_FOUND "no_log"
         "look on that host; where systemd or PM2 keeps the database, with `journalctl -u UNIT` or `pm2 logs NAME`",
     MalformedReason BAD_REQUEST "malformed_reason"

@@ -21,12 +21,14 @@ pub mod refused;
 pub mod releases;
 pub mod route;
 
+mod begin;
 mod brought;
 mod cache;
 mod cluster;
 mod create;
 mod edit;
 mod events;
+mod export;
 mod holds;
 mod members;
 mod nodes;

@@ -17,10 +17,10 @@ use utoipa::openapi::schema::{ComponentsBuilder, Object, ObjectBuilder, Type};
 use utoipa::openapi::security::{HttpAuthScheme, HttpBuilder, SecurityRequirement, SecurityScheme};
 use utoipa::openapi::{InfoBuilder, OpenApi, OpenApiBuilder, Paths, RefOr, Required, Schema};
 
-use super::route::{EVENTS, JSON, Named, Route};
+use super::route::{BYTES, EVENTS, JSON, Named, Route};
 use super::router::{PREFIX, ROUTES};
 use crate::api::problem::Problem;
-use crate::api::texts::{CacheKey, Version};
+use crate::api::texts::{CacheKey, Holder, Version};
 use crate::base::digest::Digest;
 use crate::base::ids::{NodeName, PlanId, SnapshotId};
 use crate::base::limits::REASON_LENGTH_MAX;
@@ -33,7 +33,7 @@ const SCHEME: &str = "token";
 const ALWAYS: [u16; 8] = [400, 401, 403, 408, 413, 429, 500, 503];
 const PROBLEM: Named = Named::of::<Problem>();
 /// What stands for the parts of a path.
-const PARTS: [(&str, Named); 9] = [
+const PARTS: [(&str, Named); 10] = [
     ("id", Named::of::<PlanId>()),
     ("node", Named::of::<NodeName>()),
     ("gate", Named::of::<Gate>()),
@@ -42,6 +42,7 @@ const PARTS: [(&str, Named); 9] = [
     ("sha256", Named::of::<Digest>()),
     ("scope", Named::of::<NodeName>()),
     ("snapshot", Named::of::<SnapshotId>()),
+    ("hold", Named::of::<Holder>()),
     ("key", Named::of::<CacheKey>()),
 ];
 
@@ -179,6 +180,9 @@ fn failures(route: &Route) -> &'static [u16] {
         true => &[404, 409, 412, 422, 423],
         // It says what the action would do, and is refused as that would be.
         false if route.path.contains('{') && ROUTES.iter().any(is_its_action) => &[404, 409, 422],
+        false if route.answer.kind == BYTES => &[404, 416],
+        // What a repository says may not be trusted.
+        false if route.path.starts_with("/releases") => &[404, 422],
         false if route.path.contains('{') => &[404],
         false => &[],
     }
@@ -242,6 +246,9 @@ fn parameters(route: &Route) -> Vec<Parameter> {
     if route.answer.kind == EVENTS {
         let place = "^[0-9]{1,15}\\.[0-9]{1,5}$";
         header("Last-Event-ID", text().pattern(Some(place)));
+    }
+    if route.answer.kind == BYTES {
+        header("Range", text());
     }
     if route.revised {
         header("If-Match", text().pattern(Some("^\"[0-9]{1,18}\"$")));

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::brought::release_version;
 use super::call::Call;
 use super::error::Problem;
 use super::kind::Kind;
@@ -16,7 +17,7 @@ use crate::api::releases::{Release, Releases, Upload};
 use crate::api::texts::Url;
 use crate::api::when::rfc3339;
 use crate::base::ids::NodeName;
-use crate::control::service::Source;
+use crate::control::service::{Reading, Source};
 use crate::decision::unattended;
 use crate::machine::commands::{self, KeepMetadata, roll_newest};
 use crate::machine::refusal::Refusal;
@@ -29,8 +30,10 @@ const PRODUCT: &str = "aegis-server";
 
 routes! {
     GET "/releases" Viewer "What the trusted release repository has, and what was uploaded" list, query(READ);
+    GET "/releases/{release}" Viewer "One signed release, for this member's platform where there are several" show;
+    GET "/roots" Viewer "Which release repository is trusted, by which root" roots;
     POST "/roots" Admin "Trust a release repository" trust;
-    POST "/releases/metadata" Admin "Take the newest metadata of the trusted repository from a copy" import;
+    POST "/releases" Admin "Take new releases, certificates and revocations: the signed metadata of the trusted repository" import;
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
@@ -53,6 +56,44 @@ pub struct TrustRepository {
 pub struct ImportMetadata {
     /// By name, as they lie in the repository's `metadata/`.
     pub files: BTreeMap<String, String>,
+}
+
+/// All null where no repository is trusted.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+struct Roots {
+    url: Option<String>,
+    product: Option<String>,
+    /// The text of the root.json that was pinned.
+    pinned: Option<String>,
+    /// Of the newest root that follows from it.
+    version: Option<u64>,
+    stale_ms: Option<u64>,
+}
+
+async fn roots(call: Call) -> Result<Roots, Problem> {
+    let Reading { state, stale_ms } = call.read().await?;
+    let known = state.repositories.get(&());
+    Ok(Roots {
+        url: known.map(|known| known.url.clone()),
+        product: known.map(|known| known.product.clone()),
+        pinned: known.map(|known| known.root.clone()),
+        version: known.map(|known| known.metadata.versions.root),
+        stale_ms,
+    })
+}
+
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+struct ShownRelease {
+    release: Release,
+}
+
+async fn show(call: Call) -> Result<ShownRelease, Problem> {
+    let version = release_version(call.param("release"))?.to_string();
+    let release = list(call).await?.find(&version);
+    let unknown = || Kind::NoSuchRelease.problem(format!("{version} is no signed release"));
+    Ok(ShownRelease {
+        release: release.ok_or_else(unknown)?,
+    })
 }
 
 pub async fn list(call: Call) -> Result<Releases, Problem> {

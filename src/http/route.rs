@@ -57,6 +57,7 @@ pub struct Form {
 }
 
 pub const JSON: &str = "application/json";
+pub const BYTES: &str = "application/octet-stream";
 pub const EVENTS: &str = "text/event-stream";
 
 /// How a route takes the body of its request. It is handed over unread: what takes JSON reads it whole, and what

@@ -19,8 +19,8 @@ use super::error::Problem;
 use super::kind::Kind;
 use super::route::Route;
 use super::{
-    artifacts, cache, cluster, edit, epochs, events, holds, journal, members, nodes, openapi,
-    plans, policies, quarantine, random, records, releases, scopes, seed, session, shared,
+    artifacts, begin, cache, cluster, edit, epochs, events, export, holds, journal, members, nodes,
+    openapi, plans, policies, quarantine, random, records, releases, scopes, seed, session, shared,
     snapshots, steering, tokens,
 };
 use crate::access::principal::{Principal, Role};
@@ -37,11 +37,13 @@ pub static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         events::routes(),
         steering::routes(),
         edit::routes(),
+        begin::routes(),
         nodes::routes(),
         cluster::routes(),
         members::routes(),
         holds::routes(),
         journal::routes(),
+        export::routes(),
         releases::routes(),
         policies::routes(),
         quarantine::routes(),

@@ -1,12 +1,22 @@
 //! Scopes: which nodes are rolled on their own, and by whose yes.
 
+use std::pin::pin;
+
+use futures_util::TryStreamExt as _;
+
 use super::call::{Call, node_name};
 use super::error::Problem;
+use super::export::pages;
+use super::kind::Kind;
 use super::parameters::READ;
 use super::route::routes;
+use super::steering::{act, approve_plan};
 use crate::api::Done;
-use crate::api::scopes::{KeepScope, Scope, Scopes, ShownScope};
-use crate::machine::commands::{self, DropScope};
+use crate::api::plans::{Approve, PlanWritten};
+use crate::api::scopes::{KeepScope, Partitions, Scope, Scopes, ShownScope};
+use crate::control::service::Reading;
+use crate::journal::fact::Fact;
+use crate::machine::commands::{self, DropScope, RollBackPlan};
 use crate::machine::refusal::Refusal;
 use crate::scopes;
 
@@ -15,6 +25,9 @@ routes! {
     GET "/scopes/{scope}" Viewer "One of them" show;
     PUT "/scopes/{scope}" Admin "Say which nodes belong together, and who approves there" keep;
     DELETE "/scopes/{scope}" Admin "Let its nodes be like all others" remove;
+    POST "/scopes/{scope}/approvals" Approver "Say yes to the one update that waits there" approve;
+    POST "/scopes/{scope}/rollback" Operator "Take its newest update back" rollback;
+    GET "/scopes/{scope}/partitions" Viewer "Which hosts were cut off during its newest update" partitions;
 }
 
 async fn list(call: Call) -> Result<Scopes, Problem> {
@@ -27,15 +40,50 @@ async fn list(call: Call) -> Result<Scopes, Problem> {
     })
 }
 
-async fn show(call: Call) -> Result<ShownScope, Problem> {
+async fn found(call: &Call) -> Result<(Scope, Reading), Problem> {
     let scope = node_name(call.param("scope"))?;
     let reading = call.read().await?;
     let found = reading.state.scopes.get(&scope);
     let found = found.ok_or(Refusal::UnknownScope { scope })?;
-    Ok(ShownScope {
-        scope: Scope::of(found, &reading.state),
-        stale_ms: reading.stale_ms,
-    })
+    Ok((Scope::of(found, &reading.state), reading))
+}
+
+async fn show(call: Call) -> Result<ShownScope, Problem> {
+    let (scope, Reading { stale_ms, .. }) = found(&call).await?;
+    Ok(ShownScope { scope, stale_ms })
+}
+
+async fn approve(call: Call, body: Approve) -> Result<PlanWritten, Problem> {
+    let plan = found(&call).await?.0.to_approve();
+    let plan = plan.map_err(|why| Kind::NoPlanMeant.problem(why))?;
+    approve_plan(&call, plan, body).await
+}
+
+async fn rollback(call: Call) -> Result<PlanWritten, Problem> {
+    let (scope, Reading { state, .. }) = found(&call).await?;
+    let unmeant = |why| Kind::NoPlanMeant.problem(why);
+    let plan = scope.newest_begun().map_err(unmeant)?;
+    let nodes = state.plan(plan)?.nodes.keys();
+    scope.check_own(plan, nodes).map_err(unmeant)?;
+    act(&call, plan, RollBackPlan { plan, nodes: None }).await
+}
+
+async fn partitions(call: Call) -> Result<Partitions, Problem> {
+    let (Scope { begun: plan, .. }, Reading { state, .. }) = found(&call).await?;
+    let mut records = Vec::new();
+    if let Some(id) = plan {
+        let before = state.plan(id)?.created_index.saturating_sub(1);
+        let mut pages = pin!(pages(&call, before, state.head.journal.last_index));
+        while let Some(page) = pages.try_next().await? {
+            let meant = page.iter().filter(|record| {
+                matches!(record.fact, Fact::CutOff { .. } | Fact::HeardAgain { .. })
+                    && record.fact.about().0 == plan
+            });
+            records.extend(meant.map(|record| (&**record).into()));
+        }
+    }
+    records.reverse();
+    Ok(Partitions { plan, records })
 }
 
 async fn keep(call: Call, body: KeepScope) -> Result<Done, Problem> {

@@ -48,7 +48,12 @@ async fn version(call: Call) -> Result<Versions, Problem> {
 }
 
 async fn create(call: Call, body: CreatePlan) -> Result<New<201, PlanWritten>, Problem> {
-    let Asked { spec, metadata } = create::asked(&call, body).await?;
+    let id = created(&call, create::asked(&call, body).await?).await?;
+    let body = written(&call, id).await;
+    Ok(New { is_new: true, body })
+}
+
+pub async fn created(call: &Call, Asked { spec, metadata }: Asked) -> Result<PlanId, Problem> {
     if let Some(metadata) = metadata {
         call.submit_beside(KeepMetadata { metadata }).await?;
     }
@@ -56,8 +61,7 @@ async fn create(call: Call, body: CreatePlan) -> Result<New<201, PlanWritten>, P
         // No creation is answered otherwise; what was appended is not known here.
         return Err(WriteError::OutcomeUnknown.into());
     };
-    let body = written(&call, id).await;
-    Ok(New { is_new: true, body })
+    Ok(id)
 }
 
 async fn execute(call: Call, body: Execute) -> Result<New<202, PlanWritten>, Problem> {

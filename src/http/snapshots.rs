@@ -19,6 +19,7 @@ use crate::machine::{records, snapshots};
 routes! {
     GET "/snapshots" Viewer "Snapshots of the cluster's records, and whether one is being taken" list, query(READ);
     POST "/snapshots" Operator "Take a snapshot of the cluster's records" propose;
+    GET "/snapshots/status" Viewer "As /snapshots, with only those that wait or are being taken" status;
     GET "/snapshots/{snapshot}" Viewer "One of them" show;
     DELETE "/snapshots/{snapshot}" Operator "Take it not after all" abort;
 }
@@ -35,6 +36,12 @@ async fn list(call: Call) -> Result<Snapshots, Problem> {
         records: records::digest(state).ok(),
         stale_ms: reading.stale_ms,
     })
+}
+
+async fn status(call: Call) -> Result<Snapshots, Problem> {
+    let mut all = list(call).await?;
+    all.snapshots.retain(|snapshot| snapshot.status.is_open());
+    Ok(all)
 }
 
 async fn propose(call: Call, body: ProposeSnapshot) -> Result<New<201, ShownSnapshot>, Problem> {

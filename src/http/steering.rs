@@ -10,15 +10,19 @@ use super::error::Problem;
 use super::kind::Kind;
 use super::route::routes;
 use super::seed::written;
+use crate::api::plan::Plan;
 use crate::api::plans::{Approve, PlanWritten, Resume, RollBack};
 use crate::base::ids::{NodeName, PlanId};
+use crate::control::service::Reading;
 use crate::machine::commands::{
     ApprovePlan, CancelPlan, Command, OverrideGate, PausePlan, RestoreBackups, ResumePlan,
     RetryNode, RollBackPlan, SkipNode, restore_backups,
 };
 use crate::machine::state::Reply;
+use crate::plans::approval::statement;
 
 routes! {
+    GET "/plans/{id}/approvals" Viewer "Who has said yes, who must, and the text that is signed" approvals;
     POST "/plans/{id}/approvals" Approver "Say yes to a plan that somebody else made" approve;
     POST "/plans/{id}/pause" Operator "Take no further node" pause;
     POST "/plans/{id}/overrides/{gate}" Admin "Go on although this gate is shut" override_gate;
@@ -32,14 +36,52 @@ routes! {
     POST "/plans/{id}/nodes/{node}/skip" Operator "Leave a node as it is" skip;
 }
 
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+struct Approvals {
+    revision: u64,
+    /// Ids of tokens: while the plan waits, those whose word counts now.
+    approved_by: Vec<String>,
+    /// In all; 0 once it was executed.
+    needed: usize,
+    /// Those whose yes nobody else's stands for.
+    missing: Vec<String>,
+    /// Read it before you sign it. Null where the plan brings no release.
+    statement: Option<String>,
+    stale_ms: Option<u64>,
+}
+
+async fn approvals(call: Call) -> Result<Approvals, Problem> {
+    let id = call.plan()?;
+    let Reading { state, stale_ms } = call.read().await?;
+    let plan = state.plan(id)?;
+    let signed = state.head.cluster.as_ref().zip(plan.release.as_ref());
+    let shown = Plan::of(plan, &state);
+    Ok(Approvals {
+        revision: plan.revision,
+        approved_by: shown.approved_by,
+        needed: shown.approvals_needed,
+        missing: shown.approvals_missing,
+        statement: signed
+            .map(|(cluster, release)| statement(&cluster.id, id, plan.revision, release)),
+        stale_ms,
+    })
+}
+
 async fn approve(call: Call, body: Approve) -> Result<PlanWritten, Problem> {
-    let plan = call.plan()?;
+    approve_plan(&call, call.plan()?, body).await
+}
+
+pub(super) async fn approve_plan(
+    call: &Call,
+    plan: PlanId,
+    body: Approve,
+) -> Result<PlanWritten, Problem> {
     let command = ApprovePlan {
         plan,
         revision: body.revision,
         signature: body.signature,
     };
-    act(&call, plan, command).await
+    act(call, plan, command).await
 }
 
 async fn pause(call: Call) -> Result<PlanWritten, Problem> {
@@ -117,7 +159,7 @@ async fn skip(call: Call) -> Result<PlanWritten, Problem> {
     act(&call, plan, SkipNode { plan, node }).await
 }
 
-async fn act(
+pub(super) async fn act(
     call: &Call,
     plan: PlanId,
     command: impl Into<Command>,

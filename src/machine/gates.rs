@@ -191,8 +191,13 @@ pub fn databases(
     if counted >= needed {
         return Ok(());
     }
+    let are = if counted == 1 {
+        "database is"
+    } else {
+        "databases are"
+    };
     let detail = format!(
-        "{counted} databases are known to serve beside {}, and {needed} must",
+        "{counted} {are} known to serve beside {}, and {needed} must",
         candidate.name
     );
     Err(BlockedGate::new(Gate::Databases, detail))

@@ -283,7 +283,7 @@ refusals! {
         "each types `aegis-updates admin sign {old} --with {new} --key FILE`, with the same `--at-epoch` as here if there is one; then `admin replace` takes what that prints";
     #[error("held up by somebody else: {}", listed(.by))]
     HeldByOthers { by: Vec<String> } = "held_by_others", Conflict, Client,
-        "ask them, or end it with `aegis-updates cluster release-hold --all`";
+        "ask them, or end it with `aegis-updates cluster release-hold --of NAME` or `--all`";
     #[error("there is no scope {scope}")]
     UnknownScope { scope: NodeName } = "unknown_scope", NotFound, Client,
         "`aegis-updates scope list` shows the scopes";

@@ -93,6 +93,7 @@ async fn every_panel_shows_something_of_a_roll_that_went_back() {
         "aegis_updates_rollback_total{class=\"health_gate_failed\"} == 1",
         "aegis_updates_step_duration_seconds{step=\"Verifying\"} > 0",
         "aegis_updates_node_drained == 1",
+        "aegis_updates_token_expiry_seconds > 86400",
         "aegis_updates_artifact_bytes_total{source=\"origin\"} > 1e6",
         "aegis_updates_artifact_bytes_total{source=\"member\"} > 1e6",
     ] {

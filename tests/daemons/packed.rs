@@ -46,15 +46,29 @@ async fn a_repository_in_an_archive_is_trusted_and_rolled_from() {
     ];
     told(&cluster, "n1", &trust).await;
     let newest = workshop.sign("1.2.0").await;
+    workshop.sign("1.3.0").await;
     pack();
-    told(&cluster, "n2", &["release", "import", &copy]).await;
+    let (repository, one) = (origin.path("carried"), format!("{copy}.one"));
+    let repository = repository.display().to_string();
+    let export = [
+        "release",
+        "archive",
+        "export",
+        &repository,
+        "1.2.0",
+        "--out",
+        &one,
+    ];
+    told(&cluster, "n2", &export).await;
+    assert!(!typed(&cluster, "n2", &export).await.status.success());
+    told(&cluster, "n2", &["release", "archive", "import", &one]).await;
     let installed = |host: usize| fs::read(cluster.hosts[host].install_path()).unwrap();
     let roll = [&["--yes", "roll", "1.1.0", "--file", &copy], &HASTE[..]].concat();
     let rolled = typed(&cluster, "n2", &roll).await;
     assert!(rolled.status.success(), "{rolled:?}");
     let sent = fs::read(&older).unwrap();
     assert!((0..3).all(|host| installed(host) == sent));
-    // The newest came with the import, to the member that was asked, and no other reads it at its origin.
+    // It came with the import, to the member that was asked, and no other reads it at its origin.
     let roll = [&["--yes", "roll", "1.2.0"], &HASTE[..]].concat();
     let rolled = typed(&cluster, "n3", &roll).await;
     assert!(rolled.status.success(), "{rolled:?}");

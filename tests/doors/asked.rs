@@ -250,7 +250,10 @@ pub fn of_several() -> Vec<Command> {
             release: spec(None, Strategy::default()).release.unwrap(),
         }),
         Command::HoldRolls(HoldRolls { ttl_ms: 1 }),
-        Command::ReleaseHold(ReleaseHold { all: false }),
+        Command::ReleaseHold(ReleaseHold {
+            all: false,
+            of: None,
+        }),
         Command::UndrainNode(UndrainNode {
             node: name(2),
             after_ms: 0,

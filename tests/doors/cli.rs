@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use aegis_updates::access::principal::Role;
 use aegis_updates::access::token::Permission;
+use aegis_updates::machine::commands::InvalidateCache;
 use aegis_updates::plans::strategy::Strategy;
 use rustix::process::{Pid, Signal};
 use tempfile::TempDir;
@@ -287,6 +288,12 @@ async fn an_export_of_the_journal_shows_what_was_changed_in_it() {
     assert_eq!(whole.status, 0, "{}", whole.err);
     let chain = rig.state().head.journal.chain.to_string();
     assert!(whole.out.contains(&chain), "{}", whole.out);
+    let kept = operator.run(&["journal", "verify"], &viewer).await;
+    assert!(
+        kept.status == 0 && kept.out.contains(&chain),
+        "{}",
+        kept.err
+    );
 
     let changed = export.out.replacen("\"operator\"", "\"viewer\"", 1);
     let second = export.out.lines().nth(1).unwrap();
@@ -301,33 +308,36 @@ async fn an_export_of_the_journal_shows_what_was_changed_in_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_follows_the_journal_reads_what_comes() {
+async fn who_follows_the_journal_or_the_cache_reads_what_comes() {
     let rig = Rig::of(1).await;
     let operator = Operator::new(&rig);
     let secret = secret_of(Role::Viewer);
     let viewer = [("AEGIS_UPDATES_TOKEN", secret.as_str())];
-    let mut command = operator.command(&["journal", "follow"], &viewer);
-    let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
-    let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
-    let reading = tokio::task::spawn_blocking(move || lines.next().unwrap().unwrap());
-    // Where it begins, only its first line shows.
-    for number in 0.. {
-        let name = format!("new-{number}");
-        rig.must(ME, token(&name, &name, Permission::Role(Role::Viewer)))
-            .await;
-        tokio::time::sleep(Duration::from_millis(300)).await;
-        if reading.is_finished() {
-            break;
+    let mut numbers = 1..;
+    for (noun, expected) in [("journal", "new-"), ("cache", "new-key")] {
+        let mut command = operator.command(&[noun, "follow"], &viewer);
+        let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
+        let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
+        let reading = tokio::task::spawn_blocking(move || lines.next().unwrap().unwrap());
+        // Where it begins, only its first line shows.
+        for epoch in numbers.by_ref() {
+            let (name, keys) = (format!("new-{epoch}"), vec!["new-key".to_owned()]);
+            rig.must(ME, token(&name, &name, Permission::Role(Role::Viewer)))
+                .await;
+            rig.must(ME, InvalidateCache { keys, epoch }.into()).await;
+            tokio::time::sleep(Duration::from_millis(300)).await;
+            if reading.is_finished() {
+                break;
+            }
         }
+        let first = reading.await.unwrap();
+        child.kill().unwrap();
+        child.wait().unwrap();
+        assert!(first.contains(expected), "{first}");
     }
-    let first = reading.await.unwrap();
-    child.kill().unwrap();
-    child.wait().unwrap();
-    assert!(first.contains("token new-"), "{first}");
     rig.end().await;
 }
 
-/// The refusal came while the file was still being sent, and "no member answered" was read.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_may_not_send_a_file_is_told_so() {
     let rig = Rig::of(1).await;

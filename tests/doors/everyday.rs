@@ -20,7 +20,7 @@ fn label(node: &str, body: Value) -> Ask {
     Ask::post(&format!("/nodes/{node}/labels"), body)
 }
 
-async fn answered(rig: &Rig, ask: Ask, status: u16) -> Value {
+pub async fn answered(rig: &Rig, ask: Ask, status: u16) -> Value {
     let answer = ask.send(&rig.api).await;
     assert_eq!(answer.status, status, "{ask:?}: {}", answer.text());
     answer.json()

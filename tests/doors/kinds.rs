@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
+use super::direct::program;
 use super::http::{Ask, plan};
 use super::rig::{ME, Rig};
 use super::scene::{repository, secret_of, spec};
@@ -66,6 +67,10 @@ kinds! {
     Unauthorized 401 ask(Ask { role: None, ..Ask::get("/whoami") });
     Forbidden 403 ask(Ask { role: Some(Role::Viewer), ..pause() });
     UnknownHost 403 Way::Stranger;
+    NoArtifact 404 path(&format!("/artifacts/{}", "0".repeat(64)));
+    BeyondTheEnd 416 ask(program().header("range", "bytes=99-"));
+    NoSuchRelease 404 path("/releases/9.9.9");
+    NoPlanMeant 409 ask(Ask::post("/scopes/payments/rollback", json!({})));
     NoLog 404 path("/nodes/node-1/logs");
     RateLimited 429 Way::Often;
     TooManyWatchers 429 Way::Crowd;
@@ -116,6 +121,8 @@ async fn what_cannot_be_read_or_may_not_be_asked_is_refused_by_its_own_code_and_
         },
     ))
     .await;
+    let scope = Ask::put("/scopes/payments", json!({ "nodes": ["node-1"] }));
+    assert_eq!(scope.send(&rig.api).await.status, 200);
     for kind in ALL {
         if *kind == Kind::ReleaseRefused {
             let repository = repository();

@@ -5,6 +5,7 @@
 mod asked;
 mod back;
 mod cli;
+mod direct;
 mod everyday;
 mod gates;
 mod growth;

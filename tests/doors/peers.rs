@@ -94,6 +94,39 @@ async fn whoever_shows_no_certificate_may_only_ask_to_join() {
     rig.end().await;
 }
 
+/// Its port is taken, so the daemon ends before it looks at a database.
+#[test]
+fn dev_forms_a_cluster_once_and_only_at_loopback() {
+    let dir = tempfile::tempdir().unwrap();
+    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let serve = |members: &str| {
+        let (at, file) = (dir.path().display(), dir.path().join("config.toml"));
+        let text = format!(
+            "node = {{ name = 'db1', data_dir = '{at}/data', control_socket = '{at}/socket' }}
+            listen = {{ members = '{members}' }}
+            [database]
+            address = 'http://127.0.0.1:1'
+            address_advertised = 'http://192.0.2.1:1'
+            install_path = '{at}/database'"
+        );
+        std::fs::write(&file, text).unwrap();
+        let mut serve = Command::new(env!("CARGO_BIN_EXE_aegis-updates"));
+        let ended = serve
+            .args(["serve", "--dev", "--config"])
+            .arg(file)
+            .output();
+        let ended = ended.unwrap();
+        [ended.stdout, ended.stderr].map(|said| String::from_utf8(said).unwrap())
+    };
+    let [token, said] = serve("192.0.2.1:7461");
+    assert!(token.is_empty() && said.contains("--dev is for"), "{said}");
+    let local = taken.local_addr().unwrap().to_string();
+    let [token, said] = serve(&local);
+    assert!(token.starts_with("aut_"), "{said}");
+    let [token, said] = serve(&local);
+    assert!(token.is_empty() && said.contains("in use"), "{said}");
+}
+
 /// The binary itself, with the product's own example as its file.
 #[test]
 fn a_listener_beyond_loopback_without_tls_is_refused_before_anything_is_opened() {

@@ -7,6 +7,7 @@ use std::future::ready;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
+use aegis_updates::agent::binary::shared::Piece;
 use aegis_updates::agent::trust::{self, Read};
 use aegis_updates::base::digest::Digest;
 use aegis_updates::base::ids::MemberId;
@@ -42,6 +43,7 @@ use tokio_util::sync::CancellationToken;
 use crate::support::wait::wait_until;
 
 pub const CLUSTER: &str = "paper";
+pub const PROGRAM: &[u8] = b"a small program";
 pub const ME: MemberId = MemberId(1);
 pub const LATE: Duration = Duration::from_secs(30);
 const TIMING: Timing = Timing {
@@ -303,6 +305,16 @@ impl LocalHost for NoHost {
                 allows_unsigned: false,
             })
         })
+    }
+
+    /// In pieces of four bytes.
+    fn piece(&self, sha256: Digest, offset: u64) -> BoxFuture<'_, Option<Piece>> {
+        let rest = PROGRAM.get(offset as usize..).unwrap_or_default();
+        let piece = Piece {
+            bytes: rest[..rest.len().min(4)].into(),
+            size: Some(PROGRAM.len() as u64),
+        };
+        Box::pin(ready((sha256 == Digest::of(PROGRAM)).then_some(piece)))
     }
 
     fn database_ready(&self) -> bool {

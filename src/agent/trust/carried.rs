@@ -1,14 +1,34 @@
 //! A copy of a release repository that a person carried here: its directory, or an archive of that.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
+use std::fmt::Display;
 use std::fs::File;
 use std::io::{self, Read};
-use std::path::Path;
+use std::path::{Path, PathBuf};
+
+use flate2::Compression;
+use flate2::write::GzEncoder;
+use semver::Version;
+use tempfile::NamedTempFile;
 
 use super::make::{Made, Workshop, newest};
 use crate::agent::binary::archive;
+use crate::base::digest::Digest;
 use crate::base::limits::METADATA_SIZE_MAX;
+
+impl Workshop {
+    /// Where the files of a version lie in the repository, one for each platform.
+    async fn files_of(&self, version: &Version) -> Made<Vec<PathBuf>> {
+        let (repository, _) = self.load().await?;
+        let files = self.named(&repository, version)?.into_iter();
+        let files = files.map(|(name, target)| {
+            let digest = hex::encode(&target.hashes.sha256);
+            Path::new("targets").join(format!("{digest}.{}", name.resolved()))
+        });
+        Ok(files.collect())
+    }
+}
 
 /// Its newest metadata, by name.
 pub fn metadata(copy: &Path) -> Made<BTreeMap<String, String>> {
@@ -40,6 +60,55 @@ pub fn metadata(copy: &Path) -> Made<BTreeMap<String, String>> {
         .into_iter()
         .filter_map(|name| files.remove_entry(&name))
         .collect())
+}
+
+/// The digests of the releases' files that lie in it, as their names say.
+pub fn files(copy: &Path) -> Made<BTreeSet<Digest>> {
+    let mut found = BTreeSet::new();
+    let mut note = |path: &Path| {
+        let name = path.file_name().and_then(OsStr::to_str);
+        found.extend(name.and_then(|name| name.split('.').next()?.parse::<Digest>().ok()));
+    };
+    let unread = |error: &dyn Display| format!("{}: {error}", copy.display());
+    if copy.is_dir() {
+        let entries = std::fs::read_dir(copy.join("targets"))
+            .into_iter()
+            .flatten();
+        entries.flatten().for_each(|entry| note(&entry.path()));
+    } else {
+        let file = File::open(copy).map_err(|error| unread(&error))?;
+        let read = archive::each_file(&file, |name, _| {
+            note(name);
+            Ok(None::<()>)
+        });
+        read.map_err(|error| unread(&error))?;
+    }
+    Ok(found)
+}
+
+/// Writes the newest metadata of a repository and the files of one version to `out`, whole or not at all.
+pub async fn pack(repository: &Path, version: &Version, out: &Path) -> Made<()> {
+    let workshop = Workshop::new(repository.to_owned());
+    let targets = workshop.files_of(version).await?;
+    let metadata = workshop.newest()?.into_keys();
+    let metadata = metadata.map(|name| Path::new("metadata").join(name));
+    let unwritten = |error: io::Error| format!("{}: {error}", out.display());
+    let beside = std::path::absolute(out)
+        .map_err(unwritten)?
+        .with_file_name("");
+    let aside = NamedTempFile::new_in(beside).map_err(unwritten)?;
+    let mut packed = tar::Builder::new(GzEncoder::new(&aside, Compression::fast()));
+    for name in metadata.chain(targets) {
+        let path = repository.join(&name);
+        let added = packed.append_path_with_name(&path, &name);
+        added.map_err(|error| format!("{} cannot be packed: {error}", path.display()))?;
+    }
+    let ended = packed.into_inner().and_then(GzEncoder::finish);
+    ended
+        .and_then(|file| file.as_file().sync_all())
+        .map_err(unwritten)?;
+    let named = aside.persist_noclobber(out);
+    named.map(drop).map_err(|error| unwritten(error.error))
 }
 
 fn of_metadata(path: &Path) -> Option<String> {

@@ -270,7 +270,7 @@ impl Workshop {
     }
 
     /// Every file of a version, with what is said of it.
-    fn named(
+    pub(super) fn named(
         &self,
         repository: &tough::Repository,
         version: &Version,
@@ -334,7 +334,7 @@ impl Workshop {
         self.sign(editor, version, keys, lasts).await
     }
 
-    async fn load(&self) -> Made<(tough::Repository, PathBuf)> {
+    pub(super) async fn load(&self) -> Made<(tough::Repository, PathBuf)> {
         let root = self.root()?;
         let text = fs::read(&root).map_err(|error| format!("{}: {error}", root.display()))?;
         let at = |name: &str| {

@@ -10,6 +10,7 @@ use futures_util::future::{BoxFuture, join_all};
 
 use super::MemberService;
 use crate::access::principal::Principal;
+use crate::agent::binary::shared::Piece;
 use crate::agent::binary::upload::Upload;
 use crate::agent::files::off_runtime;
 use crate::agent::trust::{self, Read};
@@ -173,6 +174,10 @@ impl Service for MemberService {
         upload: Upload,
     ) -> BoxFuture<'_, Result<Digest, String>> {
         self.local_host.keep_artifact(sha256, upload)
+    }
+
+    fn artifact(&self, sha256: Digest, offset: u64) -> BoxFuture<'_, Option<Piece>> {
+        self.local_host.piece(sha256, offset)
     }
 
     fn read_repository(

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::journal::fact::Fact;
+use crate::journal::record::who;
 use crate::machine::apply::Context;
 use crate::machine::commands::{Apply, Class, Who};
 use crate::machine::held;
@@ -13,6 +14,9 @@ use crate::machine::state::{Reply, State};
 pub struct ReleaseHold {
     /// Those of others too.
     pub all: bool,
+    /// Not one's own, but of whom lists call so.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub of: Option<String>,
 }
 
 impl Apply for ReleaseHold {
@@ -26,7 +30,8 @@ impl Apply for ReleaseHold {
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
         let own = state.name_of(context.actor);
-        let is_meant = |by: &String| self.all || *by == own;
+        let named = |by: &String| self.of.as_ref().map_or(*by == own, |of| who(by) == of);
+        let is_meant = |by: &String| self.all || named(by);
         let found = held::holds(state).map(|(by, _)| by.clone());
         let (ended, others): (Vec<String>, Vec<String>) = found.partition(is_meant);
         if ended.is_empty() {

@@ -41,7 +41,7 @@ fn the_way_back_stays_open() {
 #[test]
 fn who_else_ends_it_must_mean_it() {
     let mut log = held();
-    let release = |all| Command::ReleaseHold(ReleaseHold { all });
+    let release = |all| Command::ReleaseHold(ReleaseHold { all, of: None });
     let other = log.member_says(1, release(false));
     assert!(
         matches!(other, Err(Refusal::HeldByOthers { .. })),

@@ -9,7 +9,7 @@ import zlib
 
 import schemathesis
 
-KNOWN = {"id": "p-1", "node": "node-1", "token": "spare"}
+KNOWN = {"id": "p-1", "node": "node-1", "token": "spare", "hold": "admin-1"}
 SPEAKS_WITH = "admin-1"
 WAITS = re.compile(r"(true|[0-9]+(ms|s|m|min|h|d))?")
 
