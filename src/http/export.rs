@@ -45,20 +45,21 @@ impl Respond for Lines {
     }
 }
 
-/// The records of the entries behind `after`, up to and with `last`.
+/// The records of the entries from `first` up to and with `last`.
 pub fn pages(
     call: &Call,
-    after: u64,
+    first: u64,
     last: u64,
 ) -> impl Stream<Item = Result<Vec<Arc<Record>>, Unavailable>> + use<> {
     let api = Arc::clone(&call.api);
-    stream::try_unfold((after, u32::MAX), move |after| {
+    let before = first.checked_sub(1).map(|index| (index, u32::MAX));
+    stream::try_unfold(before, move |after| {
         let api = Arc::clone(&api);
         async move {
-            let mut page = api.core.journal(Order::Oldest, Some(after), PAGE).await?;
+            let mut page = api.core.journal(Order::Oldest, after, PAGE).await?;
             page.retain(|record| record.index <= last);
             let end = page.last().map(|record| (record.index, record.ordinal));
-            Ok(end.map(|end| (page, end)))
+            Ok(end.map(|end| (page, Some(end))))
         }
     })
 }

@@ -72,8 +72,8 @@ async fn partitions(call: Call) -> Result<Partitions, Problem> {
     let (Scope { begun: plan, .. }, Reading { state, .. }) = found(&call).await?;
     let mut records = Vec::new();
     if let Some(id) = plan {
-        let before = state.plan(id)?.created_index.saturating_sub(1);
-        let mut pages = pin!(pages(&call, before, state.head.journal.last_index));
+        let first = state.plan(id)?.created_index;
+        let mut pages = pin!(pages(&call, first, state.head.journal.last_index));
         while let Some(page) = pages.try_next().await? {
             let meant = page.iter().filter(|record| {
                 matches!(record.fact, Fact::CutOff { .. } | Fact::HeardAgain { .. })
