@@ -127,7 +127,8 @@ async fn ask(request: Request<Body>) -> Result<Verdict, String> {
     let response = send(&api, request).await?;
     let status = response.status();
     let kind = response.headers().get(header::CONTENT_TYPE).cloned();
-    if status.is_success() && kind.is_some_and(|kind| kind == "text/event-stream") {
+    let streams = ["text/event-stream", "application/x-ndjson"];
+    if status.is_success() && kind.is_some_and(|kind| streams.iter().any(|one| kind == one)) {
         return Ok(Verdict::Accepted);
     }
     let body = response
