@@ -319,7 +319,7 @@ fn next(plan: &plan::Plan, state: &State) -> Vec<String> {
         | plan::Status::Cancelled
         | plan::Status::RolledBack => match roll_back_plan::targets(state, plan).is_empty() {
             // What a way back left is rolled again by its version.
-            _ if plan.is_rollback() => &[],
+            _ if plan.leads_back() => &[],
             true => &[],
             false => &["rollback ID"],
         },

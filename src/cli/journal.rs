@@ -296,6 +296,9 @@ fn verify(path: &Path) -> Done {
         "{} records from {} to {}: nothing was changed, and none is missing in between\nchain: {}",
         export.count, export.first, export.last, export.chain
     ));
+    note!(
+        "its end is not checked: `aegis-updates journal verify` gives the chain of a member's newest record"
+    );
     if export.signed > 0 {
         say::data(&format!(
             "{} approvals, each signed by the key that it names",

@@ -239,8 +239,8 @@ async fn import(session: &Session, copy: PathBuf) -> Result<(), Failure> {
     let newest = known.releases.first();
     let newest = newest.map_or("none", |release| release.version.as_str());
     match changed {
-        true => note!("taken; the newest release in it is {newest}"),
-        false => note!("this copy has nothing new; the newest release in it is {newest}"),
+        true => note!("taken; the newest release that is signed is {newest}"),
+        false => note!("nothing new is signed in this copy; the newest release is {newest}"),
     }
     let can_be_rolled = |release: &&Release| {
         release.platform == platform() && release.not_for_us.is_none() && release.runs_on.is_empty()

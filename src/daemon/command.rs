@@ -208,7 +208,10 @@ fn form_alone(config: &Config) -> Result<(), Exit> {
             say::data(formed.token.reveal());
             Ok(())
         }
-        Err(form::Error::Member { .. }) => Ok(()),
+        Err(form::Error::Member { cluster, .. }) => {
+            note!("cluster {cluster} goes on, with the tokens that it has");
+            Ok(())
+        }
         Err(error) => Err(failed_to_form(error)),
     }
 }

@@ -26,6 +26,7 @@ use crate::machine::held;
 use crate::machine::no_return;
 use crate::machine::preconditions;
 use crate::machine::refusal::Refusal;
+use crate::machine::starting::apart;
 use crate::machine::state::State;
 use crate::plans::gates::Gate;
 use crate::plans::plan::{Plan, Status};
@@ -210,7 +211,14 @@ pub fn pending(state: &State, plan: &Plan) -> Wait {
             missing,
             ..
         }) => waiting::not_approved(plan.id, needed, &by, &missing),
-        _ => waiting::not_executed(plan.id),
+        _ => {
+            let all = || state.nodes.keys().cloned().collect();
+            let names = plan.asked_nodes.clone().unwrap_or_else(all);
+            match apart(state, plan.kind, &plan.strategy, &names) {
+                Err(Refusal::PlanLive { plan: live }) => waiting::behind(plan.id, live),
+                _ => waiting::not_executed(plan.id),
+            }
+        }
     }
 }
 

@@ -258,6 +258,15 @@ pub fn not_executed(plan: PlanId) -> Wait {
         .help("to drop it", format!("aegis-updates plan cancel {plan}"))
 }
 
+pub fn behind(plan: PlanId, live: PlanId) -> Wait {
+    let detail = format!("{plan} was made, and can be started once {live} has ended");
+    let subject = Some(plan.to_string());
+    Wait::new(WaitKind::Offer, "not_executed", subject, detail)
+        .then("it does not start by itself")
+        .help("to wait for that", format!("aegis-updates watch {live}"))
+        .help("afterwards", format!("aegis-updates plan execute {plan}"))
+}
+
 /// `serves`: what the leader's own look at the database found.
 pub fn daemon_silent(node: &NodeName, serves: Option<bool>) -> Wait {
     let detail = match serves {
@@ -406,7 +415,9 @@ pub fn replacing_ca(phase: Phase, behind: &[&NodeName]) -> Wait {
 
 pub fn held(detail: &str) -> Wait {
     let wait = Wait::new(WaitKind::Offer, "held", None, detail);
-    wait.help("to end that", "aegis-updates cluster release-hold")
+    let end = "aegis-updates cluster release-hold";
+    wait.help("to end your own", end)
+        .help("to end a colleague's", format!("{end} --of NAME"))
 }
 
 pub fn replacement(

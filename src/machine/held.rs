@@ -1,6 +1,10 @@
 //! A person has a plan wait: by a hold, or by the hours that the plan was given.
 
+use std::cmp::Reverse;
+
 use crate::base::duration::told;
+use crate::base::text::few;
+use crate::journal::record::who;
 use crate::machine::state::State;
 use crate::plans::gates::{BlockedGate, Gate};
 use crate::plans::hold::Hold;
@@ -53,12 +57,18 @@ pub fn holds(state: &State) -> impl Iterator<Item = (&String, &Hold)> {
 
 /// Somebody has nothing rolled now. What leads back goes on.
 pub fn hold(state: &State) -> Result<(), BlockedGate> {
-    let Some((by, hold)) = holds(state).next() else {
+    let mut all: Vec<_> = holds(state).collect();
+    all.sort_by_key(|(_, hold)| Reverse(hold.until_wall_ms));
+    let Some(((by, hold), others)) = all.split_first() else {
         return Ok(());
     };
     let left = hold.until_wall_ms.saturating_sub(state.head.clock.wall_ms);
-    let (left, why) = (told(left), &hold.reason);
-    let by = by.trim_start_matches("token ");
-    let detail = format!("nothing is rolled for {left}, says {by}: {why}");
+    let (left, why, by) = (told(left), &hold.reason, who(by));
+    let others: Vec<&str> = others.iter().map(|(by, _)| who(by)).collect();
+    let also = match others.is_empty() {
+        true => String::new(),
+        false => format!(" (also held by {})", few(&others)),
+    };
+    let detail = format!("nothing is rolled for {left}, says {by}: {why}{also}");
     Err(BlockedGate::new(Gate::Hold, detail))
 }

@@ -1,10 +1,12 @@
 //! Ways back that are refused.
 
+use aegis_updates::api::plan::Plan;
 use aegis_updates::fleet::intent::PermitKind;
 use aegis_updates::fleet::observation::{Answer, Database, Report};
 use aegis_updates::machine::commands::{
     AcceptPermit, CancelPlan, Command, ExecutePlan, RollBackPlan,
 };
+use aegis_updates::plans::spec::Kind;
 use aegis_updates::plans::strategy::Strategy;
 
 use super::http::{Ask, Case, steer};
@@ -89,4 +91,15 @@ pub async fn past_no_return() -> Case {
             .await;
     }
     (rig, steer("rollback"))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_way_back_that_has_ended_does_not_offer_its_own_rollback() {
+    let rig = completed().await;
+    let state = rig.state();
+    let mut plan = state.plans[&PLAN].clone();
+    assert_eq!(Plan::of(&plan, &state).next, ["rollback p-1"]);
+    plan.kind = Kind::Rollback;
+    assert_eq!(Plan::of(&plan, &state).next, [""; 0]);
+    rig.end().await;
 }

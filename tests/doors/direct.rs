@@ -4,6 +4,7 @@ use aegis_updates::access::principal::Role;
 use aegis_updates::base::digest::Digest;
 use aegis_updates::base::ids::PlanId;
 use aegis_updates::machine::commands::{HoldRolls, NoteCutOff};
+use aegis_updates::machine::held;
 use aegis_updates::plans::plan::Status;
 use serde_json::{Value, json};
 
@@ -84,6 +85,8 @@ async fn a_successor_waits_while_a_node_of_the_plan_before_is_in_hand() {
         "Pending"
     );
     assert!(rig.state().plans[&PLAN].cancelling);
+    let why = answered(&rig, Ask::get("/plans/p-2/explain"), 200).await;
+    assert!(why.to_string().contains("once p-1 has ended"), "{why}");
     rig.end().await;
 }
 
@@ -183,6 +186,9 @@ async fn one_hold_ends_and_the_other_stays() {
         ..Ask::post("/holds", json!({ "ttl": "1h" })).header("x-reason", "incident")
     };
     answered(&rig, hold, 200).await;
+    let told = held::hold(&rig.state()).unwrap_err().detail;
+    let both = "says operator-1: incident (also held by the cluster)";
+    assert!(told.ends_with(both), "{told}");
     for changed in [true, false] {
         let ended = answered(&rig, Ask::delete("/holds/operator-1"), 200).await;
         assert_eq!(ended["changed"], changed);

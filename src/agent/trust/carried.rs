@@ -88,6 +88,12 @@ pub fn files(copy: &Path) -> Made<BTreeSet<Digest>> {
 
 /// Writes the newest metadata of a repository and the files of one version to `out`, whole or not at all.
 pub async fn pack(repository: &Path, version: &Version, out: &Path) -> Made<()> {
+    if out.exists() {
+        return Err(format!(
+            "{} is there already: name another file",
+            out.display()
+        ));
+    }
     let workshop = Workshop::new(repository.to_owned());
     let targets = workshop.files_of(version).await?;
     let metadata = workshop.newest()?.into_keys();
