@@ -2,10 +2,13 @@
 
 use std::fs;
 use std::path::Path;
+use std::time::Duration;
 
 use tempfile::TempDir;
+use tokio::time::{Instant, sleep};
 
 use super::platform::{self, Copied};
+use crate::support::LATE;
 
 pub struct Backup {
     files: TempDir,
@@ -30,6 +33,20 @@ impl Backup {
         }
         copy(self.files.path(), dir);
         platform::put_back(self.store);
+    }
+}
+
+/// A kill ends a member's tasks, and not the threads of its store: they may still write files and remove others.
+pub async fn until_closed(dir: &Path) {
+    let (lock, end) = (dir.join("raft/db/LOCK"), Instant::now() + LATE);
+    let is_lock = |open: fs::DirEntry| fs::read_link(open.path()).is_ok_and(|file| file == lock);
+    while fs::read_dir("/proc/self/fd")
+        .unwrap()
+        .flatten()
+        .any(is_lock)
+    {
+        assert!(Instant::now() < end, "{} stays open", lock.display());
+        sleep(Duration::from_millis(20)).await;
     }
 }
 

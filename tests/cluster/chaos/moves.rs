@@ -13,7 +13,7 @@ use aegis_updates::plans::plan::{Direction, Plan};
 use aegis_updates_raft::view::Participation;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::backup::Backup;
+use super::backup::{Backup, until_closed};
 use super::clients::Client;
 use super::round::RESTS_WITHIN;
 use super::trouble::{Trouble, restart};
@@ -168,7 +168,10 @@ impl Trouble {
             seat.place.clone()
         };
         let mut done = None;
-        let acts = async { done = Some(act(place.dir.path())) };
+        let acts = async {
+            until_closed(place.dir.path()).await;
+            done = Some(act(place.dir.path()));
+        };
         restart(&self.world, name, acts).await;
         self.leave(name);
         done
