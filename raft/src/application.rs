@@ -108,7 +108,7 @@ impl fmt::Display for Payload {
 pub struct Applied {
     /// What the proposer gets back.
     pub reply: Vec<u8>,
-    /// What changes on disk, together with `last_applied`.
+    /// Written before the reply is given. In a burst, journal rows may get ahead of the stored `last_applied`.
     pub rows: Vec<Row>,
     /// The journal's rows before this key go; those in `rows` come after.
     pub journal_from: Option<Vec<u8>>,

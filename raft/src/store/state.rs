@@ -40,7 +40,7 @@ pub(crate) struct StateMachine {
     applied: AppliedRow,
     /// Entries applied since the state was written.
     unwritten: u64,
-    /// One of them changed what is written with the state, or not at all.
+    /// One of them cannot wait: it began a term, changed the members, pruned the journal or brought state rows itself.
     is_due: bool,
 }
 
