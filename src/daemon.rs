@@ -18,6 +18,7 @@ mod memory;
 mod recover;
 mod sd_notify;
 mod serve;
+mod stored_format;
 mod supervisor_commands;
 mod worker;
 

@@ -69,6 +69,8 @@ mod agent;
 #[cfg(feature = "testing")]
 pub mod agent;
 
+mod migration;
+
 #[cfg(not(feature = "testing"))]
 mod control;
 #[cfg(feature = "testing")]

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use aegis_updates::cli::{Cli, Exit};
 use aegis_updates::daemon;
 
-pub fn main() -> ExitCode {
+fn main() -> ExitCode {
     let cli = Cli::read();
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()

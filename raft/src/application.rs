@@ -112,6 +112,8 @@ pub struct Applied {
     pub rows: Vec<Row>,
     /// The journal's rows before this key go; those in `rows` come after.
     pub journal_from: Option<Vec<u8>>,
+    /// Deletes the journal's rows from this key on, before `rows` are written.
+    pub journal_truncate: Option<Vec<u8>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -24,7 +24,7 @@ pub struct LedgerFile {
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error(transparent)]
+    #[error("{0}: {cause}", cause = .0.source)]
     Io(files::Error),
     #[error(
         "{} is the ledger of node {owner}: give this node a data directory of its own",

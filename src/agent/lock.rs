@@ -11,6 +11,7 @@ use aegis_updates_raft::fail_point::fail_point;
 use serde::{Deserialize, Serialize};
 
 use super::files::{self, at};
+use super::json_file;
 use super::process::proc;
 use super::session;
 
@@ -109,10 +110,8 @@ fn note_at(note: &Path, leader: Option<u32>) -> Result<(), files::Error> {
     });
     match acting {
         Some(acting) => {
-            let bytes = serde_json::to_vec(&acting)
-                .map_err(|error| at("encode", note)(io::Error::other(error)))?;
             fail_point("lock.acting.before");
-            files::write_durably(note, &bytes, 0o600)?;
+            json_file::write(note, &acting)?;
             fail_point("lock.acting.after");
             Ok(())
         }
@@ -127,11 +126,9 @@ fn note_path(lock: &Path) -> PathBuf {
 /// Ends the group that a dead executor noted, if its leader is still the process that was noted.
 fn end_acting(lock: &Path) -> Result<(), files::Error> {
     let note = note_path(lock);
-    let Some(bytes) = files::read_if_present(&note)? else {
+    let Some(acting) = json_file::read::<Acting>(&note)? else {
         return Ok(());
     };
-    let acting: Acting = serde_json::from_slice(&bytes)
-        .map_err(|error| at("understand", &note)(io::Error::other(error)))?;
     if proc::start_ticks(acting.leader) == Some(acting.start_ticks) {
         session::end_group(acting.leader).map_err(at("end the process group noted in", &note))?;
     }

@@ -9,9 +9,10 @@ use aegis_updates_raft::fail_point::fail_point;
 use serde::{Deserialize, Serialize};
 
 use super::files::{self, at};
+use super::json_file;
+use crate::base::format::{self, Versioned};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
 struct Marker {
     cluster: String,
 }
@@ -24,7 +25,7 @@ pub enum Claim {
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error(transparent)]
+    #[error("{0}: {cause}", cause = .0.source)]
     Io(files::Error),
     #[error(
         "this database belongs to cluster {owner}, and the data directory to cluster {asked}: is `node.data_dir` that of \
@@ -45,6 +46,9 @@ pub enum Error {
 }
 
 /// Marks the install path as this cluster's. Blocking; safe against another daemon doing the same.
+///
+/// The marker gets no format number, because daemons of cluster version 1 reject unknown fields.
+/// [`add_format`] adds it later.
 pub fn claim(install_path: &Path, cluster: &str) -> Result<Claim, Error> {
     let marker = path(install_path);
     let words = Marker {
@@ -78,6 +82,20 @@ pub fn claim(install_path: &Path, cluster: &str) -> Result<Claim, Error> {
     }
 }
 
+/// Adds the format number to a marker that this daemon has claimed. Call it only from cluster
+/// version 2 on. Blocking.
+pub fn add_format(install_path: &Path) -> Result<(), files::Error> {
+    let path = path(install_path);
+    let bytes = files::read_if_present(&path)?;
+    let Some(bytes) = bytes.filter(|bytes| format::of(bytes).is_none()) else {
+        return Ok(());
+    };
+    let marker: Marker = json_file::parse(&path, &bytes)?;
+    let bytes = serde_json::to_vec(&Versioned::new(marker))
+        .map_err(|error| at("encode", &path)(io::Error::other(error)))?;
+    files::write_durably(&path, &bytes, 0o644)
+}
+
 /// Takes this cluster's mark away; another's stays. Blocking.
 pub fn release(install_path: &Path, cluster: &str) -> Result<(), Error> {
     match owner(install_path)? {
@@ -94,8 +112,9 @@ pub fn owner(install_path: &Path) -> Result<Option<String>, Error> {
     let Some(bytes) = files::read_if_present(&marker).map_err(Error::Io)? else {
         return Ok(None);
     };
-    match serde_json::from_slice::<Marker>(&bytes) {
+    match json_file::parse::<Marker>(&marker, &bytes) {
         Ok(words) => Ok(Some(words.cluster)),
+        Err(error) if json_file::is_too_new(&error) => Err(Error::Io(error)),
         Err(_) => Err(Error::Damaged { marker }),
     }
 }

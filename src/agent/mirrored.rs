@@ -10,7 +10,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::files::{self, Error, at};
+use super::json_file;
 use crate::base::digest::Digest;
+use crate::base::format::Versioned;
 
 /// The object's first field: the digest of all that follows it, without the spaces that fill the file.
 const SUM: &str = r#"{"sha256":""#;
@@ -43,6 +45,9 @@ impl Mirrored {
     pub fn read<T: DeserializeOwned>(&self) -> Result<Option<T>, Error> {
         let [first, mirror] = &self.paths;
         read(first).or_else(|damage| {
+            if json_file::is_too_new(&damage) {
+                return Err(damage);
+            }
             let whole = read(mirror).ok().flatten().ok_or(damage)?;
             tracing::warn!(path = %first.display(), "it is not whole; its mirror is read instead");
             Ok(Some(whole))
@@ -51,7 +56,7 @@ impl Mirrored {
 
     /// Blocking; durable when it returns. The value has one field at least.
     pub fn write(&mut self, value: &impl Serialize) -> Result<(), Error> {
-        let text = serde_json::to_string(value)
+        let text = serde_json::to_string(&Versioned::new(value))
             .map_err(|error| at("encode", self.path())(error.into()))?;
         let fields = text.trim_start_matches('{');
         let sum = Digest::of(fields.as_bytes());
@@ -77,19 +82,22 @@ fn overwrite(path: &Path, bytes: &[u8]) -> io::Result<()> {
 }
 
 fn read<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, Error> {
-    let value = files::read_if_present(path)?.map(|bytes| decode(&bytes));
-    value.transpose().map_err(at("understand", path))
+    let Some(bytes) = files::read_if_present(path)? else {
+        return Ok(None);
+    };
+    verify_checksum(&bytes).map_err(at("parse", path))?;
+    json_file::parse(path, &bytes).map(Some)
 }
 
-/// What an older build wrote has no checksum.
-fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
+/// A file in stored format 1 has no checksum, and passes.
+fn verify_checksum(bytes: &[u8]) -> io::Result<()> {
     let text = str::from_utf8(bytes).map_err(io::Error::other)?.trim_end();
     let fits = |(sum, fields): (&str, &str)| Digest::of(fields.as_bytes()).to_string() == sum;
     match text.strip_prefix(SUM) {
         Some(rest) if !rest.split_once(SUM_END).is_some_and(fits) => {
-            Err(io::Error::other("its checksum does not fit"))
+            Err(io::Error::other("its checksum does not match"))
         }
-        _ => Ok(serde_json::from_str(text)?),
+        _ => Ok(()),
     }
 }
 
@@ -132,6 +140,15 @@ mod tests {
                 );
             }
         }
+    }
+
+    #[test]
+    fn a_newer_format_is_not_replaced_by_the_older_mirror() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut file = Mirrored::new(directory.path().join("note"));
+        file.write(&note("a", 1)).unwrap();
+        fs::write(file.path(), r#"{"text":"b","format":99}"#).unwrap();
+        assert!(json_file::is_too_new(&file.read::<Note>().unwrap_err()));
     }
 
     #[test]

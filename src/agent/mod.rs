@@ -9,6 +9,7 @@ pub mod data;
 pub mod files;
 pub mod health;
 pub mod install;
+pub mod json_file;
 pub mod lock;
 pub mod machine;
 pub mod marker;

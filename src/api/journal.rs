@@ -10,6 +10,7 @@ use utoipa::ToSchema;
 
 use super::when::{rfc3339, wall_ms};
 use crate::base::digest::Digest;
+use crate::base::format::Versioned;
 use crate::base::ids::NodeName;
 use crate::base::text::{described_as_text, serde_as_text};
 use crate::journal::fact::Fact;
@@ -155,6 +156,12 @@ impl Record {
         Place(self.index, self.ordinal)
     }
 
+    /// Encodes the record as one line of a journal export.
+    pub fn export_line(&self) -> String {
+        // A record has only string keys, so encoding it cannot fail.
+        serde_json::to_string(&Versioned::new(self)).unwrap_or_default()
+    }
+
     /// The chain hash that this record must carry after `previous`: also of a fact that this program does not know.
     pub fn link(&self, previous: &Digest) -> Digest {
         let at = self.at.as_deref().and_then(wall_ms);
@@ -168,6 +175,7 @@ impl Record {
             reason: self.reason.clone(),
             fact: &self.fact,
             chain: self.chain,
+            stored_fact: None,
         };
         recorded.link(previous)
     }
@@ -194,7 +202,8 @@ impl From<&record::Record> for Record {
             run_ms: record.run_ms,
             actor: record.actor.clone(),
             reason: record.reason.clone(),
-            fact: Told::from(&record.fact),
+            // A fact is always an object with its name.
+            fact: serde_json::from_value(record.fact_json()).unwrap_or_default(),
             family: Family::of(&record.fact),
             told: record.fact.sentence(),
             chain: record.chain,

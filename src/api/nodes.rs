@@ -117,14 +117,6 @@ pub struct ReleaseSlot {
     pub host_is_off: bool,
 }
 
-/// Of the next cluster version.
-#[cfg(feature = "next-version")]
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct Annotate {
-    pub note: String,
-}
-
 impl Node {
     pub fn of(node: &node::Node, hosts: &Hosts, state: &State) -> Self {
         let host = hosts.get(&node.name);

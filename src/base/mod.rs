@@ -8,6 +8,7 @@ pub mod base64;
 pub mod digest;
 pub mod duration;
 pub mod failure;
+pub mod format;
 pub mod ids;
 pub mod limits;
 pub mod numbers;

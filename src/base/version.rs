@@ -19,14 +19,11 @@ pub struct Supported {
     pub newest: Cluster,
 }
 
-/// The version of the build that the tests put beside this one: it adds an entry kind, a field to an older
-/// entry, and fields to rows.
-#[cfg(feature = "next-version")]
-pub const NEXT: Cluster = Cluster(2);
-
 impl Cluster {
-    /// Of every new cluster, and of one that was formed before there were versions.
+    /// The version of a cluster whose state records none.
     pub const FIRST: Self = Self(1);
+    /// Adds the migration checkpoint entry, and format numbers that older builds reject.
+    pub const SECOND: Self = Self(2);
 }
 
 impl Default for Cluster {
@@ -39,10 +36,7 @@ impl Supported {
     /// This daemon's own.
     pub const OURS: Self = Self {
         oldest: Cluster::FIRST,
-        #[cfg(not(feature = "next-version"))]
-        newest: Cluster::FIRST,
-        #[cfg(feature = "next-version")]
-        newest: NEXT,
+        newest: Cluster::SECOND,
     };
 
     /// Of a daemon that does not say.

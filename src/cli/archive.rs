@@ -14,6 +14,7 @@ use super::{Session, confirm, journal, snapshot};
 use crate::api;
 use crate::api::records::{Records, Restore};
 use crate::api::snapshots::{ProposeSnapshot, SnapshotStatus};
+use crate::base::format::{self, Versioned};
 
 /// The member that is asked may have been away when the snapshot was taken.
 const TRIES: usize = 5;
@@ -50,7 +51,7 @@ async fn backup(session: &Session) -> Result<(), Failure> {
     }
     let backup = proven(session).await?;
     let (cluster, epoch) = (backup.cluster.clone(), backup.epoch);
-    let head = serde_json::to_string(&Head { backup });
+    let head = serde_json::to_string(&Versioned::new(Head { backup }));
     let head = head.map_err(|error| Failure::usage(error.to_string()))?;
     say::written(&head)
         .map_err(|error| Failure::usage(format!("the backup cannot be written: {error}")))?;
@@ -104,7 +105,9 @@ fn read(file: &Path) -> Result<Records, Failure> {
     let opened = File::open(file).map_err(|error| bad(error.to_string()))?;
     let first = BufReader::new(opened).lines().next();
     let first = first.transpose().map_err(|error| bad(error.to_string()))?;
-    let head = serde_json::from_str(&first.unwrap_or_default());
+    let first = first.unwrap_or_default();
+    format::check(first.as_bytes()).map_err(|newer| bad(newer.to_string()))?;
+    let head = serde_json::from_str(&first);
     let Head { backup } =
         head.map_err(|_| bad("this is no whole backup, or still encrypted".to_owned()))?;
     let digest = backup.digest();

@@ -14,6 +14,7 @@ use super::{Done, Session};
 use crate::api::journal::{Place, Record, Verified};
 use crate::api::records::Records;
 use crate::base::digest::Digest;
+use crate::base::format;
 use crate::base::ids::{NodeName, SnapshotId};
 use crate::journal::fact::Fact;
 use crate::machine::state::JournalHead;
@@ -131,6 +132,7 @@ fn read(path: &Path) -> Result<impl Iterator<Item = Result<Record, Failure>>, Fa
     let records = lines.filter(move |(_, line)| !line.as_deref().is_ok_and(is_head));
     Ok(records.map(move |(number, line)| {
         let line = line.map_err(|error| unreadable(error.to_string()))?;
+        format::check(line.as_bytes()).map_err(|newer| unreadable(newer.to_string()))?;
         let record = serde_json::from_str(&line);
         record.map_err(|error| unreadable(format!("line {number} is no record: {error}")))
     }))

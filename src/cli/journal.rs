@@ -240,7 +240,7 @@ pub(super) async fn export(session: &Session) -> Done {
         let words = vec![("limit", PAGE.to_string())];
         let journal = page(session, words, after).await?;
         for record in &journal.records {
-            if let Err(error) = say::written(&json(record)) {
+            if let Err(error) = say::written(&record.export_line()) {
                 return unwritten(&error);
             }
         }

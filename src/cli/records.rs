@@ -81,7 +81,8 @@ fn time(record: &Record) -> String {
 /// In words where this program has some, else by the fact's own name and fields.
 fn what(record: &Record) -> String {
     let known = record.fact.known().and_then(|fact| fact.sentence());
-    let said = known.unwrap_or_else(|| fields(&record.fact));
+    let said = known.or_else(|| record.told.clone());
+    let said = said.unwrap_or_else(|| fields(&record.fact));
     match &record.reason {
         Some(reason) if !said.contains(reason) => format!("{said} ({reason})"),
         _ => said,

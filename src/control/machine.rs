@@ -20,9 +20,10 @@ use crate::journal::record::Record;
 use crate::machine::state::{Reply, State};
 use crate::machine::submission::{Position, Submission};
 use crate::machine::{apply, image, records, refusal::Refusal, snapshots};
+use crate::migration::{self, checkpoint};
 
-/// The first byte of every payload. A later layout gets a later number, and is written only once every
-/// member can read it.
+/// The first byte of a submission's payload. [`checkpoint`] uses 2. A later layout gets a later number, and
+/// is written only once every member can read it.
 const LAYOUT: u8 = 1;
 
 /// Applies entries to the state that [`Published`] shows.
@@ -144,6 +145,21 @@ impl Published {
 }
 
 impl Machine {
+    /// Applies the checkpoint that ends a migration.
+    fn adopt(&self, position: Position, payload: &[u8]) -> Applied {
+        let mut state = State::clone(&self.published.state());
+        match checkpoint::apply(&mut state, position, payload) {
+            Ok(applied) => {
+                self.published.replace(state);
+                applied
+            }
+            Err(why) => {
+                self.fatal.trip(format!("entry {}: {why}", position.index));
+                Applied::default()
+            }
+        }
+    }
+
     /// What the records are, where a fence went up for that. Now: the next entry may change them.
     fn look(&self, state: &State, index: u64) {
         if let Some(id) = snapshots::begun_at(state, index) {
@@ -171,6 +187,9 @@ impl Application for Machine {
             term: entry.term,
             leader: MemberId(entry.leader),
         };
+        if checkpoint::is_checkpoint(payload) {
+            return self.adopt(position, payload);
+        }
         let mut published = self
             .published
             .state
@@ -217,6 +236,7 @@ impl Application for Machine {
             reply,
             rows,
             journal_from,
+            journal_truncate: None,
         }
     }
 
@@ -299,7 +319,9 @@ pub fn decode_submission(payload: &[u8]) -> Result<Submission, String> {
         format!("it is of a kind that this daemon does not know ({why}); start the newer daemon")
     };
     match payload.split_first() {
-        Some((&LAYOUT, body)) => packed::decode(body).map_err(|error| unknown(error.to_string())),
+        Some((&LAYOUT, body)) => packed::decode(body)
+            .or_else(|error| migration::parse_submission(body).ok_or(error))
+            .map_err(|error| unknown(error.to_string())),
         layout => Err(unknown(format!(
             "its layout is {:?}, known is {LAYOUT}",
             layout.map(|(layout, _)| layout)
@@ -427,7 +449,7 @@ mod tests {
         let mut bytes = vec![LAYOUT];
         rmp_serde::encode::write_named(&mut bytes, &newer).unwrap();
         stops_at(&bytes);
-        stops_at(&[LAYOUT + 1, 1, 2, 3]);
+        stops_at(&[u8::MAX, 1, 2, 3]);
     }
 
     #[test]

@@ -75,6 +75,7 @@ mod tests {
             reason: None,
             fact: Fact::MembershipClosed { done: true },
             chain: Digest::of(b""),
+            stored_fact: None,
         }
     }
 

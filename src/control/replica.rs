@@ -10,6 +10,8 @@ use aegis_updates_raft::application::Payload;
 use aegis_updates_raft::member::Member;
 use aegis_updates_raft::store::HostClock;
 use aegis_updates_raft::view::{ConsensusView, Participation, Role};
+use serde::Deserialize as _;
+use serde_json::Value;
 use tokio::time::{Instant, sleep_until};
 
 use super::clock;
@@ -21,11 +23,13 @@ use super::service::{Call, Order, Place, Unavailable, WriteError};
 use crate::access::principal::Principal;
 use crate::base::ids::MemberId;
 use crate::base::limits::{CLOCK_SKEW_MAX, RECONNECT_GRACE};
+use crate::journal::fact::Fact;
 use crate::journal::record::Record;
 use crate::machine::commands::{Apply, Change, Command, OpenMembership, RaiseVersion, ReleaseSlot};
 use crate::machine::refusal::Refusal;
 use crate::machine::state::State;
 use crate::machine::submission::{Submission, run_ms};
+use crate::migration;
 
 /// How soon a write is tried again when nothing announces that a try could go better: at first, and at
 /// the slowest. A hundred requests that wait for a quorum must not busy the host that waits with them.
@@ -387,9 +391,11 @@ impl Replica {
         };
         let backwards = order == Order::Newest;
         let rows = self.0.member.journal(&from, &to, limit, backwards)?;
-        let read = rows
-            .into_iter()
-            .map(|(_, value)| serde_json::from_slice(&value));
+        let read = rows.into_iter().map(|(_, row)| {
+            let stored: Record<Value> = serde_json::from_slice(&row)?;
+            stored
+                .parse_fact(|fact| Fact::deserialize(fact).or_else(|_| migration::parse_fact(fact)))
+        });
         read.collect::<Result<_, _>>().map_err(io::Error::other)
     }
 

@@ -13,6 +13,7 @@ use super::service::WriteError;
 use crate::base::limits::TICK_INTERVAL;
 use crate::machine::commands::{Command, OpenTerm, Tick};
 use crate::machine::state::Term;
+use crate::migration::checkpoint;
 
 /// A proposal of the leader's own is given up after this and decided anew.
 pub const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -36,6 +37,14 @@ pub async fn open(replica: &Replica) -> bool {
         Opening::TooEarly => return false,
         Opening::Done => return true,
         Opening::Due => {}
+    }
+    if state.head.migrated_at.is_some() {
+        let proposed =
+            checkpoint::propose(replica.member(), consensus.term, &state, PROPOSAL_TIMEOUT);
+        if let Err(error) = proposed.await {
+            tracing::warn!(%error, "the migration checkpoint was not committed; retrying");
+        }
+        return false;
     }
     let idle = silence_ms(&replica.member().signs_of_life(), &replica.clock().now());
     let call = replica.own(Command::OpenTerm(OpenTerm { idle_ms: idle }));
@@ -121,7 +130,7 @@ async fn one_tick(replica: &Replica, previous: Took, due_ms: u64) -> Took {
     loop {
         let late_before_ms = late_ms();
         let previous_ms = told_ms.max(late_before_ms);
-        let call = replica.own(tick_of(replica, previous_ms));
+        let call = replica.own(Command::Tick(Tick::after(previous_ms)));
         let proposed = replica.propose_in(term, call, Instant::now() + TICK_TIMEOUT);
         let outcome = tokio::select! {
             outcome = proposed => outcome,
@@ -142,23 +151,6 @@ async fn one_tick(replica: &Replica, previous: Took, due_ms: u64) -> Took {
             Err(_) => return Took::default(),
         }
     }
-}
-
-#[cfg(not(feature = "next-version"))]
-const fn tick_of(_: &Replica, previous_ms: u64) -> Command {
-    Command::Tick(Tick::after(previous_ms))
-}
-
-/// A field that older members do not know is written once none of them is left.
-#[cfg(feature = "next-version")]
-fn tick_of(replica: &Replica, previous_ms: u64) -> Command {
-    let head = &replica.state().head;
-    let beat = head.beats.unwrap_or(0) + 1;
-    let known = head.version >= crate::base::version::NEXT;
-    Command::Tick(Tick {
-        previous_ms,
-        beat: known.then_some(beat),
-    })
 }
 
 /// What the next tick has to tell of one that was committed `total_ms` after it was due: nothing when the

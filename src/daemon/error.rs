@@ -9,7 +9,7 @@ use aegis_updates_raft::pki;
 use aegis_updates_raft::store::OpenError;
 
 use super::{form, host, identity};
-use crate::agent::{files, ledger_file, lock, marker, process};
+use crate::agent::{files, json_file, ledger_file, lock, marker, process};
 
 /// What is stored cannot be used: starting again at once would meet the same.
 pub const EXIT_STORAGE: u8 = 70;
@@ -42,6 +42,8 @@ pub enum Error {
     Start(StartError),
     Clock(io::Error),
     Files(files::Error),
+    /// The data directory is in a newer format, or its migration failed.
+    Format(crate::migration::Error),
     /// The store failed while running.
     Fatal(String),
 }
@@ -53,6 +55,8 @@ impl Error {
             Self::Listen { source, .. } if source.kind() == io::ErrorKind::AddrNotAvailable => {
                 EXIT_FAILED
             }
+            Self::Format(crate::migration::Error::InUse(_)) => EXIT_FAILED,
+            Self::Marker(marker::Error::Io(error)) if json_file::is_too_new(error) => EXIT_STORAGE,
             Self::NoCluster
             | Self::Identity(identity::Error::Foreign { .. })
             | Self::NoCredentials
@@ -71,6 +75,7 @@ impl Error {
             Self::Store(_)
             | Self::Start(_)
             | Self::Files(_)
+            | Self::Format(_)
             | Self::Fatal(_)
             | Self::Ledger(ledger_file::Error::Io(_))
             | Self::Identity(identity::Error::Io(_))
@@ -109,6 +114,7 @@ impl fmt::Display for Error {
             Self::Consensus(error) => write!(f, "consensus has no thread: {error}"),
             Self::Clock(error) => write!(f, "the host's clocks cannot be read: {error}"),
             Self::Files(error) => write!(f, "{error}: {}", error.source),
+            Self::Format(error) => error.fmt(f),
             Self::Fatal(reason) => write!(f, "this member cannot go on: {reason}"),
         }
     }

@@ -141,6 +141,7 @@ fn founder(config: &Config, cluster: String, token: &Secret, key: Digest) -> For
             ..Settings::default()
         },
         token: Some((FIRST_TOKEN.to_owned(), token.hash())),
+        version: None,
     }
 }
 

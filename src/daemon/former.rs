@@ -12,12 +12,14 @@ use tokio::time::sleep;
 use super::data_directory::DataDirectory;
 use super::form;
 use super::identity::Identity;
+use super::stored_format;
 use crate::access::secret::JoinTicket;
 use crate::agent::files::{self, at};
 use crate::agent::ledger_file::{self, LedgerFile};
 use crate::agent::lock::{self, ExecutorLock};
 use crate::base::ids::{MemberId, NodeName};
 use crate::config::Config;
+use crate::migration;
 
 /// A log is read when something is wrong, and may have been rotated since.
 const SAY_AGAIN: Duration = Duration::from_secs(600);
@@ -34,6 +36,7 @@ pub enum Error {
     Runs(lock::Error),
     Ledger(ledger_file::Error),
     Store(files::Error),
+    Format(migration::Error),
 }
 
 impl Former {
@@ -52,6 +55,8 @@ impl Former {
         if authority.transpose()? != Some(ticket.ca_fingerprint) {
             return Err(refusal(&identity, config));
         }
+        stored_format::prepare(config)
+            .map_err(|error| form::Error::Former(Error::Format(error)))?;
         let lock = ExecutorLock::take(&places.executor_lock());
         let alone = lock.map_err(|error| form::Error::Former(Error::Runs(error)))?;
         Ok(Some(Self {
@@ -114,6 +119,7 @@ impl fmt::Display for Error {
                 "this host's daemon must not run while it joins anew: stop it first, the database runs on ({error})"
             ),
             Self::Ledger(error) => error.fmt(f),
+            Self::Format(error) => error.fmt(f),
             Self::Store(error) => write!(f, "{error}: {}", error.source),
         }
     }

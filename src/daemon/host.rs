@@ -2,6 +2,7 @@
 //! reads from the same file. Nothing is started here, and nobody who keeps the database now is replaced.
 
 use std::fmt;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,6 +12,7 @@ use super::supervisor_commands;
 use crate::agent::adapter::{self, Adapter, Aegis, Http, RejoinEvidence, aegis, http};
 use crate::agent::binary::Client;
 use crate::agent::files::{self, at};
+use crate::agent::json_file::{self, is_too_new};
 use crate::agent::process::keeper::{Keeper, keeper_of};
 use crate::agent::process::{Command, Outside, Own, Pm2, ProcessManager, Systemd, proc};
 use crate::agent::session::{Owner, ResourceLimits};
@@ -158,9 +160,13 @@ impl Kept {
             pm2_home: None,
         };
         let Some(pid) = proc::serving(&database.install(), port) else {
-            let known = files::read_if_present(&path).map_err(Error::Io)?;
-            let known = known.and_then(|bytes| serde_json::from_slice(&bytes).ok());
-            return Ok(known.unwrap_or(own));
+            return match json_file::read(&path) {
+                // Only a parse error has this kind. The file is rewritten when the database runs.
+                Err(error) if error.source.kind() == ErrorKind::Other && !is_too_new(&error) => {
+                    Ok(own)
+                }
+                known => Ok(known.map_err(Error::Io)?.unwrap_or(own)),
+            };
         };
         let found = match keeper_of(pid) {
             Keeper::Own | Keeper::Nobody => own,
@@ -185,9 +191,7 @@ impl Kept {
                 "the database keeps its process manager"
             );
         }
-        // Plain data, which JSON always holds.
-        let bytes = serde_json::to_vec(&found).unwrap_or_default();
-        files::write_durably(&path, &bytes, 0o600).map_err(Error::Io)?;
+        json_file::write(&path, &found).map_err(Error::Io)?;
         Ok(found)
     }
 }

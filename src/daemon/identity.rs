@@ -2,14 +2,14 @@
 //! so that a crash in between is gone on with, and never made anew.
 
 use std::fmt;
-use std::io;
 use std::path::{Path, PathBuf};
 
 use aegis_updates_raft::fail_point::fail_point;
 use aegis_updates_raft::store;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::agent::files::{self, at};
+use crate::agent::{files, json_file};
 use crate::base::digest::Digest;
 use crate::base::ids::{MemberId, NodeName};
 use crate::machine::commands::FormCluster;
@@ -106,19 +106,12 @@ fn joining_path(data_dir: &Path) -> PathBuf {
     data_dir.join("joining.json")
 }
 
-fn read<T: for<'de> Deserialize<'de>>(path: &Path) -> Result<Option<T>, Error> {
-    let Some(bytes) = files::read_if_present(path).map_err(Error::Io)? else {
-        return Ok(None);
-    };
-    serde_json::from_slice(&bytes)
-        .map(Some)
-        .map_err(|error| Error::Io(at("understand", path)(io::Error::other(error))))
+fn read<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, Error> {
+    json_file::read(path).map_err(Error::Io)
 }
 
 fn write<T: Serialize>(path: &Path, value: &T) -> Result<(), Error> {
-    let bytes = serde_json::to_vec(value)
-        .map_err(|error| Error::Io(at("encode", path)(io::Error::other(error))))?;
-    files::write_durably(path, &bytes, 0o600).map_err(Error::Io)
+    json_file::write(path, value).map_err(Error::Io)
 }
 
 impl fmt::Display for Error {

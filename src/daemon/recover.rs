@@ -11,6 +11,7 @@ use aegis_updates_raft::store::{Presence, Store};
 use super::data_directory::DataDirectory;
 use super::form::wall_now;
 use super::identity::Identity;
+use super::stored_format;
 use crate::agent::lock::ExecutorLock;
 use crate::base::address::host_of;
 use crate::config::Config;
@@ -31,8 +32,9 @@ pub struct Survivor {
 }
 
 impl Survivor {
-    /// Changes nothing. Blocking.
+    /// Changes nothing, apart from migrating a data directory in stored format 1. Blocking.
     pub fn find(config: &Config) -> Result<Self, String> {
+        stored_format::prepare(config).map_err(|error| error.to_string())?;
         let places = DataDirectory::of(config);
         let known = Identity::load(&places.data_dir, &config.node.name);
         let Some(identity) = known.map_err(|error| error.to_string())? else {

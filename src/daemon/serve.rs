@@ -28,6 +28,7 @@ use super::identity::Identity;
 use super::local_host;
 use super::memory;
 use super::sd_notify;
+use super::stored_format;
 use super::worker;
 use crate::access::secret::JoinTicket;
 use crate::agent::adapter::Adapter;
@@ -38,6 +39,7 @@ use crate::agent::readiness::{State, Switch};
 use crate::agent::trust::Keyring;
 use crate::agent::{ledger_file, marker};
 use crate::base::duration::Millis;
+use crate::base::version::Supported;
 use crate::config::Config;
 use crate::control::evidence::Evidence;
 use crate::control::machine::{Machine, Published};
@@ -47,7 +49,7 @@ use crate::control::peers::server::{Slot, handler};
 use crate::control::replica::{Replica, Timeouts};
 use crate::control::service;
 use crate::control::{notifier, reconciler, releases, snapshots, term};
-use crate::machine::commands::{Command, MoveNode, RecoverCluster};
+use crate::machine::commands::{Command, FormCluster, MoveNode, RecoverCluster};
 use crate::machine::state;
 
 /// A failed store ends the process even when something else hangs.
@@ -72,6 +74,7 @@ pub struct Options {
 /// Serves until SIGTERM or SIGINT. Everything opened is closed again when it returns.
 pub async fn serve(config: Config, options: Options) -> Result<(), Error> {
     let places = DataDirectory::of(&config);
+    stored_format::prepare(&config).map_err(Error::Format)?;
     places.create().map_err(Error::Files)?;
     let mut identity = identity(&config, &options).await?;
     match marker::claim(config.database.install().replaced(), &identity.cluster) {
@@ -333,6 +336,10 @@ fn run_control(
         stopped.clone(),
     ));
     work.spawn(term::tick(replica.clone(), stopped.clone()));
+    work.spawn(stored_format::record_when_finalized(
+        config.clone(),
+        replica.clone(),
+    ));
     work.spawn(memory::settle());
     work.spawn(former::name_the_way_out(
         replica.member().participation(),
@@ -358,7 +365,10 @@ async fn settle(config: &Config, replica: &Replica, identity: &mut Identity) -> 
         if let Err(error) = replica.member().init(seat).await {
             tracing::debug!(%error, "consensus was begun before");
         }
-        let form = Command::FormCluster(founder);
+        // Set here and not by `cluster init`: only the build that applies the entry knows which
+        // versions it supports.
+        let version = Some(Supported::OURS.newest);
+        let form = Command::FormCluster(FormCluster { version, ..founder });
         until(replica, form, |state| state.head.cluster.is_some()).await;
         tracing::info!(cluster = identity.cluster, "the cluster is formed");
     }

@@ -48,10 +48,6 @@ pub struct Node {
     /// Of a hard fork that its host has not answered yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cutover: Option<Cutover>,
-    /// Of the next cluster version.
-    #[cfg(feature = "next-version")]
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub note: Option<String>,
 }
 
 /// Where a database stands between its stop and its start.

@@ -70,8 +70,7 @@ async fn export(call: Call) -> Result<Lines, Problem> {
     let lines = pages(&call, 0, last).map_ok(|page| {
         let mut lines = Vec::new();
         for record in page {
-            // Plain data with text keys, which JSON always holds.
-            let _ = serde_json::to_writer(&mut lines, &journal::Record::from(&*record));
+            lines.extend(journal::Record::from(&*record).export_line().into_bytes());
             lines.push(b'\n');
         }
         lines
@@ -173,6 +172,7 @@ mod tests {
                 reason: None,
                 fact,
                 chain: head.chain,
+                stored_fact: None,
             };
             head.chain = record.link(&head.chain);
             record.chain = head.chain;

@@ -205,10 +205,11 @@ mod tests {
             reason: None,
             fact: Fact::PlanCreated {
                 plan: PlanId(index),
-                kind: Kind::Rollback,
+                kind: Some(Kind::Rollback),
                 version: None,
             },
             chain: Digest::of(b""),
+            stored_fact: None,
         };
         indexes.map(record).map(Arc::new).collect()
     }

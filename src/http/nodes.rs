@@ -23,8 +23,6 @@ routes! {
     POST "/nodes/{node}/clear" Operator "Accept a drift" clear;
     POST "/nodes/{node}/undrain" Operator "Say anew when a drained node returns" undrain;
     POST "/nodes/{node}/release-slot" Operator "Free the slot of a host that cannot answer" release_slot;
-    #[cfg(feature = "next-version")]
-    POST "/nodes/{node}/annotate" Operator "Write a note on a node" annotate;
 }
 
 async fn list(call: Call) -> Result<Nodes, Problem> {
@@ -95,17 +93,6 @@ async fn undrain(call: Call, body: Undrain) -> Result<PlanWritten, Problem> {
 async fn clear(call: Call) -> Result<Done, Problem> {
     let node = call.node()?;
     Ok(call.submit(ClearDrift { node }).await?.into())
-}
-
-/// Of the next cluster version.
-#[cfg(feature = "next-version")]
-async fn annotate(call: Call, body: crate::api::nodes::Annotate) -> Result<Done, Problem> {
-    let node = call.node()?;
-    let command = commands::AnnotateNode {
-        node,
-        note: body.note,
-    };
-    Ok(call.submit(command).await?.into())
 }
 
 async fn release_slot(call: Call, body: ReleaseSlot) -> Result<Done, Problem> {

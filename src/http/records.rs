@@ -43,6 +43,7 @@ async fn get(call: Call) -> Result<Records, Problem> {
 }
 
 async fn restore(call: Call, body: Restore) -> Result<Done, Problem> {
+    check_version(&call, &body).await?;
     let rows = body.rows.into_iter().map(|row| (row.key, row.value));
     let command = RestoreRecords {
         cluster: body.cluster,
@@ -50,4 +51,25 @@ async fn restore(call: Call, body: Restore) -> Result<Done, Problem> {
         rows: rows.collect(),
     };
     Ok(call.submit(command).await?.into())
+}
+
+/// Rejects a backup from a newer cluster version, whose rows may have fields that a member drops.
+///
+/// The check is not part of applying the entry: older members would skip it and diverge.
+async fn check_version(call: &Call, backup: &Restore) -> Result<(), Problem> {
+    let rows = backup.rows.iter();
+    let rows = rows.map(|row| (row.key.as_str(), row.value.as_bytes()));
+    let Some(written) = records::cluster_version(rows) else {
+        return Ok(());
+    };
+    let current = call.read().await?.state.head.version;
+    if written <= current {
+        return Ok(());
+    }
+    let help = format!(
+        "the backup is from a cluster at version {written}: upgrade aegis-updates on every member, \
+         run `aegis-updates cluster finalize`, and restore again"
+    );
+    let asked = written;
+    Err(Problem::from(Refusal::ClusterVersion { asked, current }).help(help))
 }

@@ -63,27 +63,27 @@ macro_rules! say {
 }
 
 macro_rules! facts {
-    ($($(#[doc = $doc:literal])* $(#[cfg($built:meta)])? $name:ident {
+    ($($(#[doc = $doc:literal])* $name:ident {
         $($(#[$meta:meta])* $field:ident: $type:ty),*
     } about $subject:expr => $told:expr;)*) => {
         #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
         #[serde(tag = "fact", rename_all = "snake_case")]
         pub enum Fact {
-            $($(#[doc = $doc])* $(#[cfg($built)])? $name { $($(#[$meta])* $field: $type),* },)*
+            $($(#[doc = $doc])* $name { $($(#[$meta])* $field: $type),* },)*
         }
 
         impl Fact {
             /// The plan and the node that it is about.
             #[allow(unused_variables, reason = "most fields name neither")]
             pub fn about(&self) -> (Option<PlanId>, Option<&NodeName>) {
-                match self { $($(#[cfg($built)])? Self::$name { $($field),* } => $subject.named(),)* }
+                match self { $(Self::$name { $($field),* } => $subject.named(),)* }
             }
 
             /// What happened, in a few plain words. `None`: another fact of the same moment says it, so that each moment is
             /// told once; nor are steps told that take a moment, since `status` shows what takes longer.
             #[allow(unused_variables, reason = "people are told what matters to them")]
             pub fn sentence(&self) -> Option<String> {
-                match self { $($(#[cfg($built)])? Self::$name { $($field),* } => $told,)* }
+                match self { $(Self::$name { $($field),* } => $told,)* }
             }
         }
     };
@@ -159,12 +159,6 @@ facts! {
     /// `phase`: what every member does now. `None`: all have done it, and the CA before counts nowhere.
     AuthorityReplaced { authority: Digest, phase: Option<Phase> }
         about () => say!("{}", followed(*phase));
-    #[cfg(feature = "next-version")]
-    Annotated { node: NodeName }
-        about node => say!("{node} was annotated");
-    #[cfg(feature = "next-version")]
-    Beating { first: u64 }
-        about () => None;
     /// `node`: the leader's; `None` before the cluster is formed.
     TermOpened { leader: MemberId, node: Option<NodeName>, idle_ms: Option<u64> }
         about () => match node {
@@ -174,12 +168,15 @@ facts! {
     HandoffFailed { target: Option<MemberId>, reason: String, tries: u32 }
         about () => say!("leadership could not be handed over: {reason}");
 
-    /// `version`: of an update.
+    /// `version` is set for an update. Stored format 1 did not record `kind`.
     PlanCreated {
         plan: PlanId,
-        kind: Kind,
+        kind: Option<Kind>,
         #[serde(default, skip_serializing_if = "Option::is_none")] version: Option<String>
-    } about plan => say!("plan {plan} created, {}", created(*kind, version.as_deref()));
+    } about plan => match kind {
+        Some(kind) => say!("plan {plan} created, {}", created(*kind, version.as_deref())),
+        None => say!("plan {plan} created"),
+    };
     /// With all that is needed to check it later. `statement`: what was signed.
     PlanApproved { plan: PlanId, by: String, statement: String, key: Base64, signature: Base64 }
         about plan => say!("{by} approved plan {plan}");

@@ -1,6 +1,7 @@
 //! A fact with its place, times, actor and reason, chained to the one before it.
 
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use super::fact::Fact;
 use crate::base::digest::Digest;
@@ -21,6 +22,30 @@ pub struct Record<F = Fact> {
     pub fact: F,
     /// SHA-256 over the previous record's chain hash and this record without it.
     pub chain: Digest,
+    /// The fact as it is stored, if the record was read from the store.
+    ///
+    /// Hashing and export use this value. Encoding `fact` again would add the fields and names of
+    /// this build, and a record from an older build would no longer match its hash.
+    #[serde(skip)]
+    pub stored_fact: Option<Value>,
+}
+
+impl Record<Value> {
+    /// Parses the fact with `parse`, and keeps its stored form.
+    pub fn parse_fact<E>(self, parse: impl FnOnce(&Value) -> Result<Fact, E>) -> Result<Record, E> {
+        Ok(Record {
+            index: self.index,
+            ordinal: self.ordinal,
+            term: self.term,
+            run_ms: self.run_ms,
+            wall_ms: self.wall_ms,
+            actor: self.actor,
+            reason: self.reason,
+            fact: parse(&self.fact)?,
+            chain: self.chain,
+            stored_fact: Some(self.fact),
+        })
+    }
 }
 
 impl Record {
@@ -31,6 +56,12 @@ impl Record {
 }
 
 impl<F: Serialize> Record<F> {
+    /// Returns the fact as JSON, exactly as the chain hash covers it.
+    pub fn fact_json(&self) -> Value {
+        let stored = self.stored_fact.clone();
+        stored.unwrap_or_else(|| serde_json::json!(self.fact))
+    }
+
     /// The chain hash this record must carry after `previous`.
     pub fn link(&self, previous: &Digest) -> Digest {
         let Self {
@@ -41,8 +72,9 @@ impl<F: Serialize> Record<F> {
             wall_ms,
             actor,
             reason,
-            fact,
+            fact: _,
             chain: _,
+            stored_fact: _,
         } = self;
         // As a value, whose fields are sorted: a program that does not know this kind of fact gets the same bytes.
         let body = (
@@ -53,7 +85,7 @@ impl<F: Serialize> Record<F> {
             wall_ms,
             actor,
             reason,
-            serde_json::json!(fact),
+            self.fact_json(),
         );
         let mut bytes = Vec::with_capacity(USUAL_BYTES);
         bytes.extend_from_slice(previous.as_bytes());
@@ -128,6 +160,7 @@ mod tests {
                 reason: None,
                 fact,
                 chain: start,
+                stored_fact: None,
             };
             record.chain = record.link(&previous);
             previous = record.chain;

@@ -216,6 +216,7 @@ fn record(state: &mut State, context: Context<'_>, host: Option<&NodeName>) -> V
             reason: context.reason.map(str::to_owned),
             fact,
             chain: state.head.journal.chain,
+            stored_fact: None,
         };
         record.chain = record.link(&state.head.journal.chain);
         state.head.journal.chain = record.chain;

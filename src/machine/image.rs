@@ -36,8 +36,7 @@ pub fn restore(rows: impl Iterator<Item = Stored>) -> Result<State, String> {
     rows.sort();
     // Before any row is read as this version understands it.
     if let Some((_, head)) = rows.iter().find(|(key, _)| key == HEAD.as_bytes()) {
-        let Marked { version } = decode(HEAD, head)?;
-        version::Supported::OURS.check(version)?;
+        version::Supported::OURS.check(cluster_version(HEAD, head)?)?;
     }
     let mut state = State::default();
     for (key, value) in rows {
@@ -59,11 +58,14 @@ pub fn restore(rows: impl Iterator<Item = Stored>) -> Result<State, String> {
     Ok(state)
 }
 
-/// The one field of the head that every version reads.
-#[derive(Deserialize)]
-struct Marked {
-    #[serde(default)]
-    version: version::Cluster,
+/// Reads only the cluster version from a row, whose other fields may be unknown to this build.
+pub fn cluster_version(key: &str, row: &[u8]) -> Result<version::Cluster, String> {
+    #[derive(Deserialize)]
+    struct VersionOnly {
+        #[serde(default)]
+        version: version::Cluster,
+    }
+    decode::<VersionOnly>(key, row).map(|row| row.version)
 }
 
 /// Equal on members at the same applied index.

@@ -49,8 +49,6 @@ pub fn insert_node(state: &mut State, name: &NodeName, member: MemberId, newcome
         drifted: None,
         accepted: None,
         cutover: None,
-        #[cfg(feature = "next-version")]
-        note: None,
     };
     state.nodes.insert(node);
 }

@@ -49,6 +49,14 @@ pub fn digest(state: &State) -> Result<Digest, String> {
     Ok(image::digest_of(rows(state)?))
 }
 
+/// Returns the cluster version of the cluster that wrote a backup, if its rows record one.
+pub fn cluster_version<'a>(
+    mut rows: impl Iterator<Item = (&'a str, &'a [u8])>,
+) -> Option<version::Cluster> {
+    let (_, settings) = rows.find(|(key, _)| *key == SETTINGS)?;
+    image::cluster_version(SETTINGS, settings).ok()
+}
+
 /// Takes over what was decided in another cluster. Its hosts and plans stay behind: those that join are asked anew, and
 /// what the plans did is in that cluster's journal.
 pub fn take_over(state: &mut State, rows: &[Stored]) -> Result<(), String> {

@@ -67,7 +67,7 @@ pub fn add(
     state.plans.insert(plan);
     context.facts.push(Fact::PlanCreated {
         plan: id,
-        kind,
+        kind: Some(kind),
         version,
     });
     id

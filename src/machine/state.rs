@@ -110,10 +110,10 @@ pub struct Head {
     /// Up to which place of the journal people were told of events.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub notified: Option<(u64, u32)>,
-    /// Of the next cluster version.
-    #[cfg(feature = "next-version")]
+    /// The applied index at which this member migrated from stored format 1. It differs between
+    /// members, and the leader's checkpoint clears it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub beats: Option<u64>,
+    pub migrated_at: Option<u64>,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

@@ -216,6 +216,7 @@ impl Group {
                 ..Settings::default()
             },
             token: None,
+            version: None,
         };
         let form = replica.own(Command::FormCluster(founder));
         eventually("the cluster is formed", async || {

@@ -156,6 +156,7 @@ pub fn of_membership() -> Vec<Command> {
         watched: false,
         settings: Settings::default(),
         token: None,
+        version: None,
     };
     let mut commands = vec![
         Command::FormCluster(founder),

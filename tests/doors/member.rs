@@ -127,6 +127,7 @@ pub async fn already_formed() -> Case {
         watched: false,
         settings: Settings::default(),
         token: None,
+        version: None,
     };
     (
         Rig::of(1).await,

@@ -125,6 +125,7 @@ impl Rig {
                 ..Settings::default()
             },
             token: None,
+            version: None,
         };
         // Through the replica, so that the log's wall clock is the host's.
         let replica = rig.member_service.replica();

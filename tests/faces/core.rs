@@ -171,6 +171,7 @@ fn founder() -> FormCluster {
             ..Settings::default()
         },
         token: None,
+        version: None,
     }
 }
 

@@ -53,6 +53,7 @@ fn entries() -> Vec<(&'static str, Submission)> {
             ..Settings::default()
         },
         token: Some(("first".to_owned(), Digest::of(b"secret"))),
+        version: None,
     };
     let permit = Permit {
         generation: Generation {

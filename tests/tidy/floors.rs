@@ -24,14 +24,13 @@ const FLOORS: [&[&str]; 9] = [
     &["decision"],
     // The crate in `raft/`, by the name under which code uses it.
     &["aegis_updates_raft"],
-    &["agent"],
+    &["agent", "migration"],
     &["control"],
     &["api", "metrics", "dashboard", "http", "client", "cli"],
     &[
         "config",
         "daemon",
         "main",
-        "next",
         "lib",
         "version",
         "orchestrator",

@@ -11,7 +11,7 @@ use serde_json::Value;
 use crate::step::{Failure, answer, at};
 
 /// Printed even with nothing in them, because a net that has vanished is what one wants to see.
-const NETS: [&str; 10] = [
+const NETS: [&str; 11] = [
     "library",
     "raft",
     "simulation",
@@ -22,6 +22,7 @@ const NETS: [&str; 10] = [
     "threats",
     "tidy",
     "golden",
+    "compat",
 ];
 
 /// The JUnit file that nextest writes for the profile in use.

@@ -12,6 +12,7 @@ mod matrix;
 mod measure;
 mod mutants;
 mod nets;
+mod released;
 mod setup;
 mod simulate;
 mod test;
@@ -45,6 +46,8 @@ usage: cargo xtask <verb> [arguments]
           once); with rounds, 0.2.6 → 0.3.0 → back so often, the leader's daemon killed in every second one
   hosts systemd | pm2 [--aegis]: databases that one of them keeps are adopted on three hosts under load, and rolled
           while daemons are killed, power is cut and a release is bad; as root
+  fixture COMMIT: build a released commit and record its stored data as a test fixture
+  upgrade build the released commits, and upgrade running clusters of them to this build
   setup   install what the build needs, build RocksDB once, print the variables that use it";
 
 fn main() -> ExitCode {
@@ -63,6 +66,8 @@ fn dispatched(arguments: &[String]) -> Result<(), Failure> {
         Some((verb, rest)) => match verb.as_str() {
             "test" => test::verb(rest),
             "demo" => demo::verb(rest),
+            "fixture" => released::fixture(rest),
+            "upgrade" => released::upgrade(rest),
             "dist" => dist::verb(rest),
             "aegis" => aegis::verb(rest),
             "hosts" => hosts::verb(rest),

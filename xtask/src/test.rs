@@ -1,12 +1,11 @@
 //! `cargo xtask test`: format, lints, then every test, and a count per net.
 //! Environment `NEXTEST_PROFILE` chooses the nextest profile; with `ci`, which begins with nothing, lints come with the
-//! build of the tests, and what needs a compilation of its own is left out: clusters that can be replayed, and two builds in
-//! one cluster.
+//! build of the tests, and what needs a compilation of its own is left out: clusters that can be replayed.
 
 use std::process::Command;
 
 use crate::executables::{Seeds, replayed};
-use crate::setup::{FEATURES, NEXT, Ready};
+use crate::setup::{FEATURES, Ready};
 use crate::step::{Failure, cargo, run, say, succeeds};
 use crate::{counts, setup};
 
@@ -30,12 +29,6 @@ pub fn verb(arguments: &[String]) -> Result<(), Failure> {
             .args(["test", "--workspace", "--all-targets"])
             .args(FEATURES));
     }
-    // The test of two builds would compile it on its own time. CI leaves that test out, and sees here that it compiles.
-    run(ready
-        .cargo()
-        .args(["build", "--workspace"])
-        .args(FEATURES)
-        .args(NEXT))?;
     let replay = match is_ci {
         true => Ok(()),
         false => replay(&ready),

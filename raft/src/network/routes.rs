@@ -104,10 +104,17 @@ impl Routes {
         };
         let answer = match path.as_str() {
             wire::REPORT => self.report(sender, &body).await,
-            path => {
-                self.consensus(path, remembered.unwrap_or(0), sender, &body)
-                    .await
-            }
+            path => match remembered {
+                Some(remembered) => self.consensus(path, remembered, sender, &body).await,
+                // Only builds of stored format 1 omit the header. They compute a different state
+                // from the same entries, so such a member must not lead this one.
+                None => Err(Refused(
+                    StatusCode::UPGRADE_REQUIRED,
+                    format!(
+                        "member {sender} is too old for this cluster; upgrade aegis-updates there"
+                    ),
+                )),
+            },
         };
         match answer {
             Ok(bytes) => Response::new(full(bytes)),

@@ -11,6 +11,7 @@ mod log;
 mod open;
 mod recover;
 mod reports;
+mod rewrite;
 mod state;
 #[cfg(test)]
 mod suite;
@@ -27,7 +28,8 @@ pub use self::image::rows as image_rows;
 pub(crate) use self::image::{Chunk, ImageFile, Inbox, ReceiveError, verify};
 #[cfg(test)]
 pub(crate) use self::log::LogStore;
-pub use self::open::Store;
+pub use self::open::{Store, raise_format};
+pub use self::rewrite::{StateRows, rewrite_state};
 pub(crate) use self::state::StateMachine;
 
 /// When this member appended an entry, by its own clocks.

@@ -21,12 +21,14 @@ use crate::fatal::Fatal;
 use crate::platform::rocks::WriteBatch;
 use crate::types::Position;
 
-/// The layout of columns and rows that this version writes and reads. Raised only together with a
-/// cluster-wide switch, because an older daemon refuses what a newer one wrote.
-const FORMAT: u32 = 1;
+/// The newest stored format that this build reads.
+const FORMAT: u32 = 2;
+/// The number that a new store gets. Builds of cluster version 1 write stored format 2 under this
+/// number and reject any higher one, so it stays until [`raise_format`].
+const INITIAL_FORMAT: u32 = 1;
 /// The same number beside the database: an older version may not even be able to open a newer one's columns.
 const FORMAT_FILE: &str = "format";
-const DATABASE: &str = "db";
+pub(super) const DATABASE: &str = "db";
 const IMAGES: &str = "images";
 
 /// An open store that no member runs on yet.
@@ -55,7 +57,7 @@ impl Store {
         fatal: Fatal,
         clock: impl HostClock,
     ) -> Result<Self, OpenError> {
-        let begun = check_format_file(dir)?;
+        let begun = read_format_file(dir)?.is_some();
         if presence == Presence::MustExist && !begun {
             return Err(OpenError::Empty {
                 dir: dir.to_owned(),
@@ -69,7 +71,7 @@ impl Store {
         let database = Database::new(db, fatal);
         check_owner(dir, &database, &identity, presence)?;
         if !begun {
-            write_format_file(dir).map_err(|error| unreadable(dir, error))?;
+            write_format_file(dir, INITIAL_FORMAT).map_err(|error| unreadable(dir, error))?;
         }
         let images = dir.join(IMAGES);
         let disk = Disk::load(database, Arc::new(clock), identity, &images)
@@ -106,11 +108,19 @@ impl Store {
     }
 }
 
-/// True when the directory holds a store that this version may read.
-fn check_format_file(dir: &Path) -> Result<bool, OpenError> {
+/// Records the current format in an existing store. Older builds then refuse to open it.
+pub fn raise_format(dir: &Path) -> io::Result<()> {
+    match read_format_file(dir).map_err(io::Error::other)? {
+        Some(found) if found < FORMAT => write_format_file(dir, FORMAT),
+        _ => Ok(()),
+    }
+}
+
+/// Returns the store's format, or `None` if the directory holds no store. Rejects a newer format.
+pub(super) fn read_format_file(dir: &Path) -> Result<Option<u32>, OpenError> {
     let text = match fs::read_to_string(dir.join(FORMAT_FILE)) {
         Ok(text) => text,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(unreadable(dir, error)),
     };
     let found = text
@@ -118,7 +128,7 @@ fn check_format_file(dir: &Path) -> Result<bool, OpenError> {
         .parse()
         .map_err(|_| unreadable(dir, format!("its format file says {text:?}")))?;
     check_format(dir, found)?;
-    Ok(true)
+    Ok(Some(found))
 }
 
 fn check_format(dir: &Path, found: u32) -> Result<(), OpenError> {
@@ -167,7 +177,7 @@ fn check_owner(
 
 fn mark(database: &Database, identity: &Identity) -> io::Result<()> {
     let mut batch = WriteBatch::default();
-    database.put_meta(&mut batch, key::FORMAT, &FORMAT)?;
+    database.put_meta(&mut batch, key::FORMAT, &INITIAL_FORMAT)?;
     database.put_meta(&mut batch, key::IDENTITY, identity)?;
     fail_point("store.owner.before");
     database.write(batch)?;
@@ -184,10 +194,10 @@ fn prepare_directories(dir: &Path) -> io::Result<()> {
 }
 
 /// Written last, so that its presence means that the store was made as a whole.
-fn write_format_file(dir: &Path) -> io::Result<()> {
+fn write_format_file(dir: &Path, format: u32) -> io::Result<()> {
     let aside = dir.join("format.new");
     let mut file = File::create(&aside)?;
-    writeln!(file, "{FORMAT}")?;
+    writeln!(file, "{format}")?;
     sync_file(&file)?;
     fail_point("store.format.before");
     fs::rename(&aside, dir.join(FORMAT_FILE))?;
@@ -196,7 +206,7 @@ fn write_format_file(dir: &Path) -> io::Result<()> {
     sync_directory(dir.parent().unwrap_or(Path::new(".")))
 }
 
-fn unreadable(dir: &Path, reason: impl ToString) -> OpenError {
+pub(super) fn unreadable(dir: &Path, reason: impl ToString) -> OpenError {
     OpenError::Unreadable {
         dir: dir.to_owned(),
         reason: reason.to_string(),

@@ -14,7 +14,7 @@ use openraft::OptionalSend;
 use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine, Snapshot};
 use serde::{Deserialize, Serialize};
 
-use super::columns::{JOURNAL, STATE, key};
+use super::columns::{AFTER_ALL, JOURNAL, STATE, key};
 use super::disk::Disk;
 use super::image::{Builder, ImageFile, install, state_rows};
 use crate::application::{
@@ -138,6 +138,7 @@ impl StateMachine {
             reply,
             rows,
             journal_from,
+            journal_truncate,
         } = applied.map_err(|_| {
             self.disk
                 .damaged(format!("applying entry {} panicked", entry.index))
@@ -145,10 +146,15 @@ impl StateMachine {
         self.unwritten += 1;
         self.is_due |= !matches!(entry.kind, EntryKind::Normal { opening: false })
             || journal_from.is_some()
+            || journal_truncate.is_some()
             || rows.iter().any(|row| row.column == Column::Application);
         if let Some(first) = journal_from {
             let column = self.disk.database.column(JOURNAL)?;
             batch.delete_range_cf(column, &[] as &[u8], &first);
+        }
+        if let Some(first) = journal_truncate {
+            let column = self.disk.database.column(JOURNAL)?;
+            batch.delete_range_cf(column, first.as_slice(), AFTER_ALL);
         }
         self.put(rows, batch)?;
         Ok(reply)

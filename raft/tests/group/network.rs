@@ -194,6 +194,7 @@ async fn a_member_may_not_speak_for_another() {
     })
     .unwrap();
     let request = Request::post("/raft/v1/vote")
+        .header("x-heard", 0)
         .body(Bytes::from(forged))
         .unwrap();
     let answer = hosts[1]
@@ -204,6 +205,7 @@ async fn a_member_may_not_speak_for_another() {
         .unwrap();
     assert_eq!(answer.status(), StatusCode::FORBIDDEN);
     let malformed = Request::post("/raft/v1/vote")
+        .header("x-heard", 0)
         .body(Bytes::from_static(b"?"))
         .unwrap();
     let answer = hosts[1]

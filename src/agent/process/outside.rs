@@ -2,7 +2,6 @@
 //! configured commands. A planned restart is one SIGTERM to the database itself; its manager then starts what is
 //! installed by now, also if this daemon has died meanwhile. Only a manager that waits, or gave up, is told to start.
 
-use std::io;
 use std::path::PathBuf;
 use std::process::{Output, Stdio};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -16,6 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{Error, Life, ProcessManager, proc};
 use crate::agent::files::{self, at};
 use crate::agent::install::Install;
+use crate::agent::json_file;
 use crate::agent::machine::{Managed, With};
 use crate::base::digest::Digest;
 
@@ -137,8 +137,8 @@ impl Outside {
 
     async fn told(&self) -> Option<Life> {
         let path = self.note.clone();
-        let read = files::off_runtime(move || files::read_if_present(&path));
-        serde_json::from_slice(&read.await.ok()??).ok()
+        let read = files::off_runtime(move || json_file::read(&path));
+        read.await.ok()?
     }
 
     async fn end(&self, life: Life, stays_down: bool) -> Result<(), Error> {
@@ -147,9 +147,7 @@ impl Outside {
         }
         let seen = self.look().await?;
         let path = self.note.clone();
-        let bytes = serde_json::to_vec(&life)
-            .map_err(|error| Error::Io(at("encode", &path)(io::Error::other(error))))?;
-        let written = files::off_runtime(move || files::write_durably(&path, &bytes, 0o600));
+        let written = files::off_runtime(move || json_file::write(&path, &life));
         written.await.map_err(Error::Io)?;
         match seen.restarts {
             _ if stays_down => self.unit.stop().await,

@@ -4,13 +4,13 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::settings::Settings;
 use super::wire::Desired;
 use crate::agent::binary::Known;
-use crate::agent::files::{self, Error, at};
+use crate::agent::files::{Error, at};
+use crate::agent::json_file::{self, read, write};
 use crate::agent::process::launch::Launch;
 use crate::agent::process::{Life, proc};
 use crate::base::digest::Digest;
@@ -53,10 +53,13 @@ impl Note {
     /// boot's note is void: a reboot starts the database. An error: nobody can tell whether one runs. Blocking.
     pub fn recall(settings: &Settings) -> Result<Self, Error> {
         let boot = boot_id()?;
-        let left = read::<Self>(&Self::path(&settings.data_dir)).unwrap_or_else(|error| {
-            tracing::warn!(%error, source = %error.source, "the last supervisor's note is lost");
-            None
-        });
+        let left = match read::<Self>(&Self::path(&settings.data_dir)) {
+            Err(error) if !json_file::is_too_new(&error) => {
+                tracing::warn!(%error, source = %error.source, "ignoring the damaged supervisor state");
+                None
+            }
+            left => left?,
+        };
         let mut note = match left {
             Some(left) if left.boot == boot => left,
             left => Self {
@@ -189,21 +192,6 @@ fn boot_id() -> Result<String, Error> {
     let path = Path::new(BOOT_ID);
     let text = std::fs::read_to_string(path).map_err(at("read", path))?;
     Ok(text.trim().to_owned())
-}
-
-fn read<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, Error> {
-    let Some(bytes) = files::read_if_present(path)? else {
-        return Ok(None);
-    };
-    serde_json::from_slice(&bytes)
-        .map(Some)
-        .map_err(|error| at("understand", path)(io::Error::other(error)))
-}
-
-fn write<T: Serialize>(path: &Path, value: &T) -> Result<(), Error> {
-    let bytes =
-        serde_json::to_vec(value).map_err(|error| at("encode", path)(io::Error::other(error)))?;
-    files::write_durably(path, &bytes, 0o600)
 }
 
 #[cfg(test)]

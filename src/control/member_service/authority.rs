@@ -44,6 +44,8 @@ struct Inner {
     keys: Keys,
     /// The CA that signed the certificate which is shown.
     issuer: Option<Digest>,
+    /// False if the member's certificate expires before that CA.
+    lasts_as_long_as_ca: bool,
     /// The newest step of a replacement that this host has done.
     replaced: Option<Step>,
 }
@@ -51,6 +53,12 @@ struct Inner {
 impl Keys {
     fn issuer(&self) -> Option<Digest> {
         self.credentials.issuer().map(Digest::from_bytes)
+    }
+
+    fn lasts_as_long_as_ca(&self) -> bool {
+        let own = &self.credentials;
+        let authority = own.issuer().and_then(|issuer| own.trusted(issuer));
+        authority.is_none_or(|ca| pki::expiry(&own.certificate_pem) >= pki::expiry(&ca))
     }
 
     fn authority(&self, wanted: Digest) -> Option<&Authority> {
@@ -63,6 +71,7 @@ impl Held {
     pub(super) fn new(keys: Keys) -> Self {
         Self(Mutex::new(Inner {
             issuer: keys.issuer(),
+            lasts_as_long_as_ca: keys.lasts_as_long_as_ca(),
             keys,
             replaced: None,
         }))
@@ -143,6 +152,8 @@ impl MemberService {
         }
         if let Some(replacement) = &state.head.authority {
             self.fit(&mut keys, replacement).await?;
+        } else if keys == before && !self.held.lock().lasts_as_long_as_ca {
+            self.renew_certificate(&mut keys.credentials).await?;
         }
         if keys != before {
             return self.take_into_use(keys).await;
@@ -152,6 +163,21 @@ impl MemberService {
         if self.replaced() != step && self.replica.member().is_renewed() {
             self.held.lock().replaced = step;
         }
+        Ok(())
+    }
+
+    /// Replaces a certificate that expires before its CA. Builds of stored format 1 issued member
+    /// certificates for 90 days, and the cluster would stop when they expire.
+    async fn renew_certificate(&self, credentials: &mut Credentials) -> Result<(), String> {
+        let authority = self
+            .held
+            .issuer()
+            .ok_or("this host does not trust the CA of its own certificate")?;
+        let issued = self.ask_certificate(credentials, authority).await?;
+        if !pki::is_signed_by(&issued, &credentials.authority_pem, self.wall_time()) {
+            return Err("the renewed certificate is not valid for the cluster's CA".to_owned());
+        }
+        credentials.certificate_pem = issued;
         Ok(())
     }
 
@@ -255,6 +281,7 @@ impl MemberService {
         }
         let mut held = self.held.lock();
         held.issuer = keys.issuer();
+        held.lasts_as_long_as_ca = keys.lasts_as_long_as_ca();
         held.keys = keys;
         Ok(())
     }

@@ -8,6 +8,7 @@ use crate::access::token::{Permission, Token};
 use crate::base::digest::Digest;
 use crate::base::ids::{MemberId, NodeName};
 use crate::base::limits::{QUORUM_LOSS_GRACE, SNAPSHOT_EVERY, TOKEN_TTL, VOTERS_MAX};
+use crate::base::version;
 use crate::journal::fact::Fact;
 use crate::machine::apply::Context;
 use crate::machine::commands::{Apply, Who};
@@ -34,6 +35,9 @@ pub struct FormCluster {
     pub settings: Settings,
     /// The first administrator's token.
     pub token: Option<(String, Digest)>,
+    /// The cluster version to start at. The default is the first.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<version::Cluster>,
 }
 
 impl Apply for FormCluster {
@@ -61,7 +65,9 @@ impl Apply for FormCluster {
             watched,
             settings,
             token,
+            version,
         } = self;
+        state.head.version = version.unwrap_or_default();
         state.head.cluster = Some(Cluster {
             id: cluster.clone(),
             incarnation: 1,

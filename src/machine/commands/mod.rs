@@ -14,8 +14,6 @@ pub mod abort_snapshot;
 pub mod accept_permit;
 pub mod advance_authority;
 pub mod advance_epoch;
-#[cfg(feature = "next-version")]
-pub mod annotate_node;
 pub mod approve_plan;
 pub mod approve_snapshot;
 pub mod arm_node;
@@ -123,15 +121,15 @@ pub enum Class {
 }
 
 macro_rules! commands {
-    ($($(#[$when:meta])* $file:ident :: $name:ident,)*) => {
-        $($(#[$when])* pub use self::$file::$name;)*
+    ($($file:ident :: $name:ident,)*) => {
+        $(pub use self::$file::$name;)*
 
         #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
         pub enum Command {
-            $($(#[$when])* $name($name),)*
+            $($name($name),)*
         }
 
-        $($(#[$when])* impl From<$name> for Command {
+        $(impl From<$name> for Command {
             fn from(command: $name) -> Self {
                 Self::$name(command)
             }
@@ -139,11 +137,11 @@ macro_rules! commands {
 
         #[cfg(any(test, feature = "testing"))]
         impl Command {
-            pub const NAMES: &[&str] = &[$($(#[$when])* stringify!($name),)*];
+            pub const NAMES: &[&str] = &[$(stringify!($name),)*];
 
             pub const fn name(&self) -> &'static str {
                 match self {
-                    $($(#[$when])* Self::$name(_) => stringify!($name),)*
+                    $(Self::$name(_) => stringify!($name),)*
                 }
             }
         }
@@ -151,7 +149,7 @@ macro_rules! commands {
         impl Command {
             fn inner(&self) -> &dyn Apply {
                 match self {
-                    $($(#[$when])* Self::$name(command) => command,)*
+                    $(Self::$name(command) => command,)*
                 }
             }
         }
@@ -207,8 +205,6 @@ commands! {
     roll_newest::RollNewest,
     leave_revoked::LeaveRevoked,
     keep_notified::KeepNotified,
-    #[cfg(feature = "next-version")]
-    annotate_node::AnnotateNode,
     form_cluster::FormCluster,
     join_cluster::JoinCluster,
     recover_cluster::RecoverCluster,

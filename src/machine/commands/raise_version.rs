@@ -112,6 +112,7 @@ mod tests {
                 ..Settings::default()
             },
             token: None,
+            version: None,
         };
         act(|context| founder.apply(&mut state, context)).0.unwrap();
         let mut other = state.nodes.values().next().unwrap().clone();

@@ -20,19 +20,11 @@ use crate::plans::progress::{self, Progress};
 pub struct Tick {
     /// How long this leader's previous tick took from append to commit.
     pub previous_ms: u64,
-    /// Of the next cluster version: a number that grows.
-    #[cfg(feature = "next-version")]
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub beat: Option<u64>,
 }
 
 impl Tick {
     pub const fn after(previous_ms: u64) -> Self {
-        Self {
-            previous_ms,
-            #[cfg(feature = "next-version")]
-            beat: None,
-        }
+        Self { previous_ms }
     }
 }
 
@@ -53,25 +45,7 @@ impl Apply for Tick {
         for plan in live {
             deadlines(state, context, &plan, run_ms)?;
         }
-        #[cfg(feature = "next-version")]
-        self.keep_beat(state, context);
         Ok(Reply::Done)
-    }
-}
-
-#[cfg(feature = "next-version")]
-impl Tick {
-    /// At the older version the field means nothing, whoever wrote it: members that do not know it would compute
-    /// another state.
-    fn keep_beat(&self, state: &mut State, context: &mut Context<'_>) {
-        if let Some(first) = self.beat
-            && state.head.version >= crate::base::version::NEXT
-            && state.head.beats.replace(first).is_none()
-        {
-            context
-                .facts
-                .push(crate::journal::fact::Fact::Beating { first });
-        }
     }
 }
 

@@ -37,11 +37,7 @@ fn it_lasts_however_long_and_ends_with_the_host_s_word() {
     let mut log = drained();
     for _ in 0..3_600 {
         log.wall_ms += 1_000;
-        let tick = Tick {
-            previous_ms: 1,
-            #[cfg(feature = "next-version")]
-            beat: None,
-        };
+        let tick = Tick { previous_ms: 1 };
         log.lead(Command::Tick(tick));
     }
     assert_eq!(

@@ -339,5 +339,6 @@ fn founder() -> FormCluster {
             ..Settings::default()
         },
         token: None,
+        version: None,
     }
 }

@@ -79,6 +79,7 @@ impl World {
                 ..Settings::default()
             },
             token: None,
+            version: None,
         }
     }
 

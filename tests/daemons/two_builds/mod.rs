@@ -1,37 +1,35 @@
-//! Two builds of the updater in one cluster (F21): this one, and one of the next cluster version that adds
-//! an entry kind, a field to an older entry, and fields to rows. Daemons go from one to the other and back
-//! under running plans; the version is raised by command only, and then there is no rollback.
+//! The newest released build and this one in a single cluster. Daemons are upgraded and downgraded
+//! host by host during rolls. After `cluster finalize`, the released build must refuse to start.
+//!
+//! `cargo xtask upgrade` builds the release and runs this test.
 
-pub mod build;
 mod digests;
+mod processes;
 mod scene;
 
 use std::process::Stdio;
 
+use aegis_updates::agent::marker;
 use aegis_updates::base::duration::Millis;
-use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::timings::Timings;
 use serde_json::{Value, json};
 use tokio::process::Command;
 use tokio::time::{Instant, timeout};
 
 use self::digests::{Asking, Compared};
+use self::processes::DatabasePids;
 use self::scene::{Build, Scene};
-use crate::stage::{self, PATIENCE};
+use crate::stage::PATIENCE;
 
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];
 /// A node stays in hand long enough for a daemon to be exchanged meanwhile.
 const SOAK: Millis = Millis(2_500);
 /// Nothing here is about a database or a quorum that is late; a busy machine gets its time.
 const PATIENT: Millis = Millis(40_000);
-/// Storage: what lies there is another daemon's.
-const EXIT_STORAGE: i32 = 70;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn forth_and_back_and_no_way_back_once_finalized() {
-    let begun = Instant::now();
-    let next = build::next();
-    println!("the next build: {:?}", begun.elapsed());
+#[ignore = "needs a released build: cargo xtask upgrade"]
+async fn daemons_upgrade_and_downgrade_in_mid_roll_until_finalized() {
     let begun = Instant::now();
     let mut timings = Timings::DEMO;
     timings.soak = SOAK;
@@ -39,15 +37,27 @@ async fn forth_and_back_and_no_way_back_once_finalized() {
     timings.rejoin = PATIENT;
     timings.health_grace = PATIENT;
     timings.quorum_loss_grace = PATIENT;
-    let cluster = stage::cluster_on(timings, &Recipe::sound("1.0.0")).await;
-    let mut scene = Scene::new(cluster, next);
+    let mut scene = Scene::form(timings).await;
+    let pids = DatabasePids::watch(&scene.cluster);
     let asking = Asking::start(scene.cluster.api.clone());
 
-    forth(&mut scene).await;
-    back(&mut scene).await;
+    upgrade_in_mid_roll(&mut scene).await;
+    downgrade_in_mid_roll(&mut scene).await;
+    let after_rolls = pids.seen();
+    println!("database PIDs after two rolls and six daemon swaps: {after_rolls:?}");
+    assert!(
+        after_rolls.iter().all(|pids| pids.len() == 3),
+        "each database starts once at first, and once per roll"
+    );
     finalize(&mut scene).await;
-    the_new_is_used(&mut scene).await;
     an_old_daemon_is_refused(&mut scene).await;
+    println!(
+        "database PIDs after four more daemon starts:         {:?}",
+        pids.seen()
+    );
+    assert_eq!(pids.seen(), after_rolls);
+    let plan = scene.begin_plan("1.3.0", &["n1"]).await;
+    scene.completes(&plan).await;
 
     let compared = asking.finish().await;
     let Compared {
@@ -56,7 +66,7 @@ async fn forth_and_back_and_no_way_back_once_finalized() {
     let (exchanged, seconds) = (scene.exchanged, begun.elapsed().as_secs());
     println!(
         "net two-builds: runs=1 violations={} seconds={seconds} faults: exchanged-daemon={exchanged} \
-         refused-start=1 covered: plans=3 compared-indexes={indexes} across-builds={across}",
+         refused-start=2 covered: plans=3 compared-indexes={indexes} across-builds={across}",
         compared.apart.len()
     );
     let what = format!("states apart: {:#?}", compared.apart);
@@ -65,27 +75,25 @@ async fn forth_and_back_and_no_way_back_once_finalized() {
     scene.must(indexes >= 10 && across >= 2, &what).await;
 }
 
-/// Every daemon becomes the next build while a plan runs; the version cannot be raised before the last.
-async fn forth(scene: &mut Scene) {
+/// The cluster cannot be finalized until the last daemon is upgraded.
+async fn upgrade_in_mid_roll(scene: &mut Scene) {
     let plan = scene.begin_plan("1.1.0", &NAMES).await;
     for (at, name) in NAMES.into_iter().enumerate() {
         live(scene, &plan, at == 0).await;
-        scene.exchange(name, Build::Next).await;
+        scene.exchange(name, Build::Current).await;
         if at < 2 {
             refused(scene, &NAMES[at + 1..]).await;
         }
-        too_early(scene, name).await;
     }
     scene.completes(&plan).await;
     version_is(scene, 1).await;
 }
 
-/// And this one again.
-async fn back(scene: &mut Scene) {
+async fn downgrade_in_mid_roll(scene: &mut Scene) {
     let plan = scene.begin_plan("1.2.0", &NAMES).await;
     for (at, name) in NAMES.into_iter().enumerate() {
         live(scene, &plan, at == 0).await;
-        scene.exchange(name, Build::Current).await;
+        scene.exchange(name, Build::Released).await;
         refused(scene, &NAMES[..=at]).await;
     }
     scene.completes(&plan).await;
@@ -94,7 +102,7 @@ async fn back(scene: &mut Scene) {
 
 async fn finalize(scene: &mut Scene) {
     for name in NAMES {
-        scene.exchange(name, Build::Next).await;
+        scene.exchange(name, Build::Current).await;
     }
     // The leader may be new, and hears every host each second.
     let member = scene.address("n1");
@@ -122,48 +130,25 @@ async fn finalize(scene: &mut Scene) {
     scene.must(kept, &format!("lower: {lower:?}")).await;
 }
 
-/// The new entry kind, and the new field of ticks, which come while a plan runs.
-async fn the_new_is_used(scene: &mut Scene) {
-    for name in NAMES {
-        let path = format!("/nodes/{name}/annotate");
-        let noted = scene.settled(name, &path, &json!({ "note": "seen" })).await;
-        let what = format!("annotate at {name}: {noted:?}");
-        scene.must(noted.status == 200, &what).await;
-    }
-    let plan = scene.begin_plan("1.3.0", &["n1"]).await;
-    scene.completes(&plan).await;
-    let journal = scene.cluster.api.get("/journal?limit=1000", PATIENCE).await;
-    let text = journal.unwrap_or_default().to_string();
-    for fact in ["version_raised", "annotated", "beating"] {
-        let told = text.contains(&format!("\"{fact}\""));
-        scene.must(told, &format!("no fact {fact}: {text}")).await;
-    }
-}
-
-/// It neither serves nor changes what lies there: the next build goes on with it.
+/// The released build stops at the marker. If an operator removes the marker, as its message
+/// suggests, it stops at the store.
 async fn an_old_daemon_is_refused(scene: &mut Scene) {
     let host = scene.cluster.host_mut("n2").unwrap();
     host.stop().await.unwrap();
-    let (directory, config) = (host.directory.clone(), host.config_path());
-    let mut old = Command::new(scene.program(Build::Current));
-    old.args(["serve", "--config"])
-        .arg(config)
-        .current_dir(directory)
-        .stdin(Stdio::null())
-        .kill_on_drop(true);
-    let ended = timeout(PATIENCE, old.output()).await;
-    let Ok(Ok(output)) = ended else {
-        return scene
-            .must(false, &format!("the old daemon: {ended:?}"))
-            .await;
-    };
-    let words = String::from_utf8_lossy(&output.stderr).into_owned();
-    let told = words.contains("the cluster is at version 2, and this daemon supports only 1")
-        && words.contains("start the newer daemon");
-    let what = format!("the old daemon: {} {words}", output.status);
-    let storage = output.status.code() == Some(EXIT_STORAGE);
-    scene.must(storage && told, &what).await;
-    scene.start("n2", Build::Next).await;
+    let marker = marker::path(&host.install_path());
+    for (code, message) in [(78, "owner's marker"), (70, "written by a newer version")] {
+        let mut old = Command::new(Build::Released.program());
+        old.args(["serve", "--config"])
+            .arg(host.config_path())
+            .stdin(Stdio::null())
+            .kill_on_drop(true);
+        let output = timeout(PATIENCE, old.output()).await.unwrap().unwrap();
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(stderr.contains(message), "{stderr}");
+        assert_eq!(output.status.code(), Some(code), "{stderr}");
+        std::fs::remove_file(&marker).unwrap();
+    }
+    scene.start("n2", Build::Current).await;
     version_is(scene, 2).await;
 }
 
@@ -194,18 +179,6 @@ async fn refused(scene: &Scene, old: &[&str]) {
         let what = format!("finalize at {name}, {old:?} being old: {answer:?}");
         scene.must(well, &what).await;
     }
-}
-
-/// The new entry kind before its time, asked of a member that knows it.
-async fn too_early(scene: &Scene, name: &str) {
-    let path = format!("/nodes/{name}/annotate");
-    let answer = scene
-        .settled(name, &path, &json!({ "note": "early" }))
-        .await;
-    let well = answer.status == 409 && answer.body["code"] == "cluster_version";
-    scene
-        .must(well, &format!("annotate at {name}: {answer:?}"))
-        .await;
 }
 
 async fn version_is(scene: &Scene, version: u64) {

@@ -1,7 +1,8 @@
 //! A cluster whose daemons are exchanged one by one while plans run, and what every member says when
 //! something is not as it should be.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
 use aegis_updates::plans::strategy::OnNodeFailure;
@@ -9,11 +10,12 @@ use aegis_updates_testbed::acts;
 use aegis_updates_testbed::api::Answer;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::releases::Recipe;
+use aegis_updates_testbed::timings::Timings;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use super::digests::STATE;
-use crate::stage::PATIENCE;
+use crate::stage::{self, PATIENCE};
 
 /// A plan over all nodes while every daemon is exchanged once, on a machine that has other work.
 const PLAN_PATIENCE: Duration = Duration::from_secs(240);
@@ -24,32 +26,49 @@ const LIVE: [&str; 3] = ["InProgress", "Paused", "RollingBack"];
 
 pub struct Scene {
     pub cluster: Cluster,
-    pub current: PathBuf,
-    pub next: PathBuf,
+    /// The installed binary. An upgrade replaces it as a package does, so supervisors follow it.
+    installed: tempfile::TempDir,
     /// Daemons that were exchanged for one of another build.
     pub exchanged: usize,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Build {
+    Released,
     Current,
-    Next,
 }
 
-impl Scene {
-    pub fn new(cluster: Cluster, next: PathBuf) -> Self {
-        Self {
-            current: cluster.tools.updater.clone(),
-            cluster,
-            next,
-            exchanged: 0,
+impl Build {
+    pub fn program(self) -> PathBuf {
+        match self {
+            Self::Released => std::env::var_os("RELEASED_BUILD")
+                .expect("run this test with `cargo xtask upgrade`")
+                .into(),
+            Self::Current => env!("CARGO_BIN_EXE_aegis-updates").into(),
         }
     }
 
-    pub fn program(&self, build: Build) -> PathBuf {
-        match build {
-            Build::Current => self.current.clone(),
-            Build::Next => self.next.clone(),
+    /// Atomically replaces the binary in `directory`, and returns its path.
+    fn install(self, directory: &Path) -> PathBuf {
+        let (new, path) = (directory.join("new"), directory.join("aegis-updates"));
+        let copied = Command::new("cp").arg(self.program()).arg(&new).status();
+        assert!(copied.unwrap().success());
+        std::fs::rename(new, &path).unwrap();
+        path
+    }
+}
+
+impl Scene {
+    /// Forms a cluster with the released build.
+    pub async fn form(timings: Timings) -> Self {
+        let installed = tempfile::tempdir().unwrap();
+        let mut tools = stage::tools(timings);
+        tools.updater = Build::Released.install(installed.path());
+        let cluster = Cluster::form(tools, &Recipe::sound("1.0.0")).await.unwrap();
+        Self {
+            cluster,
+            installed,
+            exchanged: 0,
         }
     }
 
@@ -65,15 +84,15 @@ impl Scene {
 
     /// Returns once the member answers and all three vote, one of them leading with a quorum.
     pub async fn start(&mut self, name: &str, build: Build) {
-        self.cluster.tools.updater = self.program(build);
+        build.install(self.installed.path());
         self.cluster.start_daemon(name).unwrap();
         let answers = self.cluster.answers(name).await;
         let well = answers.is_ok();
         self.must(well, &format!("{name} as {build:?}: {answers:?}"))
             .await;
         let newest = match build {
-            Build::Current => 1,
-            Build::Next => 2,
+            Build::Released => 1,
+            Build::Current => 2,
         };
         let member = self.address(name);
         let what = format!("{name} is a member again, as {build:?}");

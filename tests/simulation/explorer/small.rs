@@ -173,6 +173,7 @@ impl Small {
             watched: false,
             settings,
             token: None,
+            version: None,
         };
         self.append(admin.clone(), Command::FormCluster(founder));
         for seat in 1..HOSTS {

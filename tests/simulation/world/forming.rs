@@ -122,6 +122,7 @@ impl World {
                 ..Settings::default()
             },
             token: None,
+            version: None,
         }
     }
 

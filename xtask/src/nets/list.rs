@@ -34,12 +34,6 @@ pub const NETS: &[Net] = &[
     net("namespaces", "daemons", "namespaces::cuts", &[]),
     net("week", "daemons", "week::a_week_costs_no_request", &[]),
     net(
-        "two-builds",
-        "daemons",
-        "two_builds::forth_and_back_and_no_way_back_once_finalized",
-        &[],
-    ),
-    net(
         "power-cuts",
         "sweeps",
         "power::what_was_acknowledged_survives_power_cuts",

@@ -42,7 +42,7 @@ pub fn check(tape: &Tape) -> Vec<String> {
             Fact::ScopeDropped { scope } => drop(known.scopes.remove(scope)),
             Fact::PlanCreated {
                 plan,
-                kind: Kind::Update,
+                kind: Some(Kind::Update),
                 ..
             } => {
                 let maker = written.actor.strip_prefix("token ").unwrap_or_default();
@@ -156,7 +156,7 @@ mod tests {
         };
         let created = Fact::PlanCreated {
             plan: PLAN,
-            kind: Kind::Update,
+            kind: Some(Kind::Update),
             version: None,
         };
         let begun = Fact::PlanStatus {

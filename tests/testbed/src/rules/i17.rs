@@ -39,7 +39,7 @@ mod tests {
         assert_eq!(check(&good()), Vec::<String>::new());
         let created = Fact::PlanCreated {
             plan: PlanId(1),
-            kind: Kind::Update,
+            kind: Some(Kind::Update),
             version: Some("1.1.0".to_owned()),
         };
         let (version, sha256) = ("1.1.0".to_owned(), Digest::of(b"new"));

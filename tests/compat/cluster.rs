@@ -1,0 +1,273 @@
+//! A three-node cluster that is operated through released interfaces only, so that any build can
+//! run it.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::{Output, Stdio};
+use std::time::Duration;
+
+use aegis_updates_testbed::api::Api;
+use aegis_updates_testbed::cluster::end::{end_all_below, processes_below};
+use aegis_updates_testbed::origin::Origin;
+use aegis_updates_testbed::wait;
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+use tempfile::TempDir;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio::process::{Child, Command};
+
+pub const NODES: [&str; 3] = ["db1", "db2", "db3"];
+pub const CURRENT_BUILD: &str = env!("CARGO_BIN_EXE_aegis-updates");
+pub const TIMEOUT: Duration = Duration::from_secs(90);
+/// Member addresses and release URLs are part of the stored state, so they are fixed.
+pub const ORIGIN: &str = "127.0.35.100:7400";
+
+pub struct Cluster {
+    /// The build that is started next, and whose CLI is used.
+    pub program: PathBuf,
+    pub environment: Vec<(&'static str, String)>,
+    daemons: [Option<Child>; 3],
+    _origin: Origin,
+    directory: TempDir,
+    /// Keeps other tests from using the same addresses.
+    _lock: File,
+}
+
+pub fn address(node: &str, port: u16) -> String {
+    format!("127.0.35.{}:{port}", position(node) + 1)
+}
+
+/// The daemon finds its database by port alone, so each node has its own.
+fn database_address(node: &str) -> String {
+    address(node, [7471, 7472, 7473][position(node)])
+}
+
+fn position(node: &str) -> usize {
+    NODES.iter().position(|name| *name == node).unwrap()
+}
+
+/// The binary of the released commit that `cargo xtask` built.
+pub fn released_build() -> PathBuf {
+    let path = std::env::var_os("RELEASED_BUILD");
+    path.expect("run this test through `cargo xtask`").into()
+}
+
+impl Cluster {
+    /// Creates the configuration of each node. Nothing is started.
+    pub async fn new(program: impl Into<PathBuf>) -> Self {
+        let lock = File::create(std::env::temp_dir().join("aegis-updates-fixture.lock")).unwrap();
+        lock.lock().unwrap();
+        let directory = TempDir::new().unwrap();
+        for node in NODES {
+            let home = directory.path().join(node);
+            fs::create_dir(&home).unwrap();
+            fs::write(home.join("config.toml"), configuration(node, &home)).unwrap();
+        }
+        let origin = Origin::start(ORIGIN.parse().unwrap(), directory.path().join("origin"));
+        Self {
+            program: program.into(),
+            environment: Vec::new(),
+            daemons: [None, None, None],
+            _origin: origin.await.unwrap(),
+            directory,
+            _lock: lock,
+        }
+    }
+
+    pub fn path(&self, relative: impl AsRef<Path>) -> PathBuf {
+        self.directory.path().join(relative)
+    }
+
+    pub fn command(&self, node: &str) -> Command {
+        let mut command = Command::new(&self.program);
+        command
+            .envs(self.environment.iter().cloned())
+            .env(
+                "AEGIS_UPDATES_FAIL_POINT",
+                self.path(node).join("fail-point"),
+            )
+            .current_dir(self.path(""))
+            .stdin(Stdio::null());
+        command
+    }
+
+    pub fn serve_command(&self, node: &str) -> Command {
+        let mut command = self.command(node);
+        command.args(["serve", "--config"]);
+        command.arg(self.path(node).join("config.toml"));
+        command
+    }
+
+    pub fn start(&mut self, node: &str) {
+        let path = self.path(node).join("daemon.log");
+        let log = File::options().create(true).append(true).open(path);
+        let daemon = self.serve_command(node).stderr(log.unwrap()).spawn();
+        self.daemons[position(node)] = Some(daemon.unwrap());
+    }
+
+    /// Starts every daemon, and waits until each can serve a linearizable read.
+    pub async fn start_all(&mut self) {
+        for node in NODES {
+            self.start(node);
+        }
+        for node in NODES {
+            self.get(node, "/cluster").await;
+        }
+    }
+
+    /// Sends SIGTERM to a daemon and waits for its exit. The database keeps running.
+    pub async fn stop(&mut self, node: &str) {
+        let mut daemon = self.daemons[position(node)].take().unwrap();
+        if let Some(pid) = daemon.id() {
+            let pid = Pid::from_raw(pid.try_into().unwrap()).unwrap();
+            kill_process(pid, Signal::TERM).unwrap();
+        }
+        daemon.wait().await.unwrap();
+    }
+
+    pub async fn stop_all(&mut self) {
+        for node in NODES {
+            self.stop(node).await;
+        }
+    }
+
+    /// Runs a CLI command on a node. Arguments are separated by spaces.
+    pub async fn try_run(&self, node: &str, arguments: &str) -> Output {
+        let mut command = self.command(node);
+        let socket = self.path(node).join("control.sock");
+        command.env("AEGIS_UPDATES_CONTROL_SOCKET", socket);
+        command.args(arguments.split_whitespace());
+        command.output().await.unwrap()
+    }
+
+    /// Runs a CLI command that must succeed, and returns its standard output.
+    pub async fn run(&self, node: &str, arguments: &str) -> String {
+        let output = self.try_run(node, arguments).await;
+        assert!(output.status.success(), "{arguments}: {output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    /// One request with the administrator's token. Returns the body of a successful response.
+    pub async fn try_get(&self, node: &str, path: &str) -> Option<Value> {
+        let token = fs::read_to_string(self.path("admin.token")).unwrap();
+        let api = Api {
+            members: Vec::new(),
+            token: token.trim().to_owned(),
+        };
+        // A token may make 50 requests a second to each member.
+        tokio::time::sleep(Duration::from_millis(25)).await;
+        let response = api.at(&address(node, 7460), "GET", path, None, None).await;
+        response.ok()?.good(path).ok()
+    }
+
+    pub async fn get(&self, node: &str, path: &str) -> Value {
+        let what = format!("GET {path} succeeds on {node}");
+        let get = async || self.try_get(node, path).await;
+        self.wait_for(&what, get).await
+    }
+
+    /// Waits until a plan satisfies `condition`, and returns it.
+    pub async fn wait_for_plan(&self, id: &str, condition: impl Fn(&Value) -> bool) -> Value {
+        let path = format!("/plans/{id}");
+        let check = async || {
+            let mut response = self.try_get("db1", &path).await?;
+            Some(response["plan"].take()).filter(&condition)
+        };
+        self.wait_for(&format!("{id} reaches the expected state"), check)
+            .await
+    }
+
+    pub async fn wait_for<T>(&self, what: &str, check: impl AsyncFnMut() -> Option<T>) -> T {
+        match wait::wait_for(TIMEOUT, what, check).await {
+            Ok(found) => found,
+            Err(error) => {
+                let status = self.try_run("db1", "status").await;
+                panic!("{error}\n{}", String::from_utf8_lossy(&status.stdout))
+            }
+        }
+    }
+
+    /// The PIDs of the processes whose first argument is `argument`.
+    pub fn pids(&self, argument: &str) -> Vec<u32> {
+        let mut pids = processes_below(&self.path(""));
+        pids.retain(|pid| {
+            let line = fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+            line.split('\0').nth(1) == Some(argument)
+        });
+        pids
+    }
+
+    /// Waits until a database is listening, and returns the body of its health response.
+    pub async fn database_health(&self, node: &str) -> String {
+        let connect = async || TcpStream::connect(database_address(node)).await.ok();
+        let mut stream = self.wait_for("the database listens", connect).await;
+        stream
+            .write_all(b"GET /health HTTP/1.1\r\n\r\n")
+            .await
+            .unwrap();
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.unwrap();
+        response.split_once("\r\n\r\n").unwrap().1.to_owned()
+    }
+
+    pub fn database_pids(&self) -> [Vec<u32>; 3] {
+        NODES.map(|node| self.pids(&database_address(node)))
+    }
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        end_all_below(self.directory.path());
+        if std::thread::panicking() {
+            for node in NODES {
+                let log = fs::read_to_string(self.path(node).join("daemon.log"));
+                let log = log.unwrap_or_default();
+                let lines: Vec<&str> = log.lines().collect();
+                let tail = lines[lines.len().saturating_sub(25)..].join("\n");
+                eprintln!("--- {node}\n{tail}");
+            }
+        }
+    }
+}
+
+/// Uses only keys that the first release has.
+fn configuration(node: &str, home: &Path) -> String {
+    let home = home.display();
+    let [api, members, probes, agent_check] =
+        [7460, 7461, 7462, 7463].map(|port| address(node, port));
+    let database = database_address(node);
+    format!(
+        r#"
+[node]
+name = "{node}"
+data_dir = "{home}/updater"
+control_socket = "{home}/control.sock"
+
+[cluster]
+url_allow = ["http://{ORIGIN}/"]
+
+[listen]
+api = "{api}"
+members = "{members}"
+probes = "{probes}"
+agent_check = "{agent_check}"
+
+[raft]
+heartbeat = "100ms"
+election_min = "500ms"
+election_max = "1s"
+
+[database]
+adapter = "http"
+address = "http://{database}"
+install_path = "{home}/database"
+arguments = ["{database}"]
+working_dir = "/"
+log = "{home}/database.log"
+
+[database.http]
+health = {{ url = "http://{database}/health" }}
+"#
+    )
+}

@@ -1,0 +1,98 @@
+//! The layout of a fixture, and how a test unpacks one.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+use ruzstd::decoding::StreamingDecoder;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
+use crate::cluster::{CURRENT_BUILD, Cluster};
+
+pub const FORMAT_1: &str = "35a038b9";
+pub const FORMAT_2: &str = "4e5226d1";
+pub const MANIFEST: &str = "manifest.json";
+/// Pending, except in [`Scene::Paused`] and later, where it is cancelled.
+pub const PENDING_PLAN: &str = "p-5";
+pub const JOURNAL: &str = "/journal?limit=1000";
+/// The responses that a fixture keeps from the build that recorded it, if that build has the route.
+pub const COMPARED_ROUTES: [&str; 8] = [
+    "/plans",
+    "/tokens",
+    "/cluster",
+    "/nodes",
+    "/scopes",
+    "/releases",
+    "/snapshots",
+    JOURNAL,
+];
+
+/// Stored format 1 allows one live plan, so a fixture has a copy of the data for each live status.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Scene {
+    InProgress,
+    Paused,
+    RollingBack,
+}
+
+impl Scene {
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::InProgress => "in-progress",
+            Self::Paused => "paused",
+            Self::RollingBack => "rolling-back",
+        }
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct Manifest {
+    /// Seconds since the Unix epoch.
+    pub recorded_at: i64,
+    pub open_plan: String,
+    /// By route, from just before the daemons were stopped.
+    pub responses: Map<String, Value>,
+}
+
+pub fn archive(commit: &str) -> PathBuf {
+    let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/compat/fixtures");
+    fixtures.join(format!("{commit}.tar.zst"))
+}
+
+#[expect(clippy::disallowed_methods, reason = "fixtures are dated")]
+pub fn unix_time() -> i64 {
+    let elapsed = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
+    elapsed.unwrap().as_secs().try_into().unwrap()
+}
+
+/// Unpacks a scene into a cluster of this build. The daemons are not started.
+///
+/// Certificates, tokens and release metadata expire, so the cluster's wall clock is set to a minute
+/// after the recording.
+pub async fn unpack(commit: &str, scene: Scene) -> (Cluster, Manifest) {
+    let mut cluster = Cluster::new(CURRENT_BUILD).await;
+    let decoder = StreamingDecoder::new(File::open(archive(commit)).unwrap()).unwrap();
+    for entry in tar::Archive::new(decoder).entries().unwrap() {
+        let mut entry = entry.unwrap();
+        let path = entry.path().unwrap().into_owned();
+        if let Ok(relative) = path.strip_prefix(Path::new(".").join(scene.name())) {
+            entry.unpack(cluster.path(relative)).unwrap();
+        }
+    }
+    let manifest = fs::read(cluster.path(MANIFEST)).unwrap();
+    let manifest: Manifest = serde_json::from_slice(&manifest).unwrap();
+    let faketime = format!(
+        "/usr/lib/{}-linux-gnu/faketime/libfaketime.so.1",
+        std::env::consts::ARCH
+    );
+    assert!(Path::new(&faketime).exists(), "install libfaketime");
+    let offset = manifest.recorded_at + 60 - unix_time();
+    cluster.environment = vec![
+        ("LD_PRELOAD", faketime),
+        ("FAKETIME", format!("{offset:+}")),
+        ("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()),
+        ("NO_FAKE_STAT", "1".to_owned()),
+    ];
+    (cluster, manifest)
+}

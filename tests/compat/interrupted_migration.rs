@@ -1,0 +1,107 @@
+//! Kills the migration before each system call that changes a file, and resumes it.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::net::TcpListener;
+use std::os::unix::process::ExitStatusExt as _;
+use std::path::Path;
+use std::process::{Command, Output};
+
+use rocksdb::{DB, IteratorMode, Options};
+
+use crate::cluster::{CURRENT_BUILD, Cluster, address};
+use crate::fixture::{self, FORMAT_1, Scene};
+
+/// The first host also has the CA key.
+const NODE: &str = "db1";
+const SYSTEM_CALLS: [&str; 8] = [
+    "mkdir",
+    "write",
+    "fsync",
+    "fdatasync",
+    "ftruncate",
+    "rename",
+    "unlink",
+    "unlinkat",
+];
+const FILES: [&str; 6] = [
+    "member.json",
+    "raft/format",
+    "ledger/ledger.json",
+    "supervisor/database.json",
+    "supervisor/allowed.json",
+    "tls/ca.key",
+];
+
+#[tokio::test(flavor = "multi_thread")]
+async fn migration_resumes_after_a_kill_at_every_write() {
+    let (cluster, _) = fixture::unpack(FORMAT_1, Scene::InProgress).await;
+    // The daemon binds this address right after the migration, so it exits there.
+    let _occupied = TcpListener::bind(address(NODE, 7460)).unwrap();
+    let (data, original) = (cluster.path(NODE).join("updater"), cluster.path("original"));
+    fs::rename(&data, &original).unwrap();
+    let reset = || {
+        let copied = Command::new("cp")
+            .arg("-a")
+            .arg(&original)
+            .arg(&data)
+            .status();
+        assert!(copied.unwrap().success());
+    };
+    let migrate = || {
+        let output = serve(&cluster, Command::new(CURRENT_BUILD));
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(stderr.contains(&address(NODE, 7460)), "{stderr}");
+        assert!(!data.join("resident").exists());
+        let migrated = contents(&data);
+        fs::remove_dir_all(&data).unwrap();
+        migrated
+    };
+    reset();
+    let expected = migrate();
+
+    let mut kills = 0;
+    for call in SYSTEM_CALLS {
+        for nth in 1.. {
+            reset();
+            let mut strace = Command::new("strace");
+            strace.args(["-o", "/dev/null", "-e", &format!("trace={call}"), "-e"]);
+            strace
+                .arg(format!("inject={call}:signal=KILL:when={nth}"))
+                .arg(CURRENT_BUILD);
+            let was_killed = serve(&cluster, strace).status.signal() == Some(9);
+            let was_interrupted = was_killed && data.join("resident").exists();
+            assert!(migrate() == expected, "killed at {call} number {nth}");
+            if !was_interrupted {
+                break;
+            }
+            kills += 1;
+        }
+    }
+    println!("the migration was killed at {kills} points");
+    assert!(kills >= 30, "only {kills} kills");
+}
+
+fn serve(cluster: &Cluster, mut command: Command) -> Output {
+    command.args(["serve", "--config"]);
+    command.arg(cluster.path(NODE).join("config.toml"));
+    command.output().expect("strace is installed")
+}
+
+/// Every row of the store and every migrated file.
+fn contents(data: &Path) -> BTreeMap<(&'static str, Vec<u8>), Vec<u8>> {
+    let mut contents = BTreeMap::new();
+    for file in FILES {
+        contents.insert((file, Vec::new()), fs::read(data.join(file)).expect(file));
+    }
+    let columns = ["meta", "log", "state", "journal"];
+    let db = DB::open_cf_for_read_only(&Options::default(), data.join("raft/db"), columns, false)
+        .unwrap();
+    for column in columns {
+        for row in db.iterator_cf(db.cf_handle(column).unwrap(), IteratorMode::Start) {
+            let (key, value) = row.unwrap();
+            contents.insert((column, key.into_vec()), value.into_vec());
+        }
+    }
+    contents
+}

@@ -1,0 +1,90 @@
+//! Migrates a running cluster of the format 1 release. `cargo xtask upgrade` runs this.
+
+use crate::cluster::{CURRENT_BUILD, Cluster, NODES, released_build};
+use crate::open::{assert_members_agree, assert_serving};
+use crate::scenario::{self, NEW_VERSION};
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a released build: cargo xtask upgrade"]
+async fn databases_keep_running_when_all_daemons_are_upgraded() {
+    let mut cluster = Cluster::new(released_build()).await;
+    scenario::form(&mut cluster).await;
+    let plan = scenario::start_roll(&cluster).await;
+    cluster.run("db1", &format!("plan pause {plan}")).await;
+    cluster.stop_all().await;
+    let (databases, supervisors) = (cluster.database_pids(), cluster.pids("run-database"));
+    assert!(
+        databases.iter().all(|pids| pids.len() == 1),
+        "{databases:?}"
+    );
+
+    cluster.program = CURRENT_BUILD.into();
+    cluster.start_all().await;
+    let are_replaced = async || {
+        let now = cluster.pids("run-database");
+        (now.len() == 3 && now.iter().all(|pid| !supervisors.contains(pid))).then_some(())
+    };
+    cluster
+        .wait_for("the supervisors are replaced", are_replaced)
+        .await;
+    assert_members_agree(&cluster).await;
+    println!(
+        "database PIDs before: {databases:?}, after: {:?}",
+        cluster.database_pids()
+    );
+    assert_eq!(cluster.database_pids(), databases);
+
+    cluster
+        .run("db1", &format!("plan resume {plan} --forward --yes"))
+        .await;
+    scenario::finish(&cluster, &plan, "Completed").await;
+    assert_serving(&cluster, NEW_VERSION).await;
+}
+
+/// The documented procedure stops all daemons first. Skipping that must not damage anything.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a released build: cargo xtask upgrade"]
+async fn upgrading_host_by_host_also_converges() {
+    let mut cluster = Cluster::new(released_build()).await;
+    scenario::form(&mut cluster).await;
+    let plan = scenario::start_roll(&cluster).await;
+    let leader = cluster.get("db1", "/cluster").await["leader"].take();
+    let mut order = NODES;
+    order.sort_by_key(|node| leader == *node);
+
+    cluster.program = CURRENT_BUILD.into();
+    for (upgraded, node) in order.into_iter().enumerate() {
+        cluster.stop(node).await;
+        cluster.start(node);
+        if upgraded == 0 {
+            cluster.get(node, "/cluster?consistency=local").await;
+            cluster
+                .run(order[2], "token create --role viewer --id between")
+                .await;
+        } else {
+            cluster.get(node, "/cluster").await;
+        }
+    }
+    scenario::finish(&cluster, &plan, "Completed").await;
+    assert_serving(&cluster, NEW_VERSION).await;
+    assert_members_agree(&cluster).await;
+    assert!(
+        cluster
+            .run(order[0], "token list")
+            .await
+            .contains("between")
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a released build: cargo xtask upgrade"]
+async fn migration_is_refused_while_the_old_daemon_runs() {
+    let mut cluster = Cluster::new(released_build()).await;
+    scenario::form(&mut cluster).await;
+    cluster.program = CURRENT_BUILD.into();
+    let output = cluster.serve_command("db1").output().await.unwrap();
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(stderr.contains("stop that daemon first"), "{stderr}");
+    assert!(cluster.path("db1/updater/resident").exists());
+    cluster.get("db1", "/cluster").await;
+}

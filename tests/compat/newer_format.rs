@@ -1,0 +1,120 @@
+//! Format numbers: a newer one is rejected, and none that the previous release rejects is written
+//! before `cluster finalize`.
+
+use std::fs;
+use std::process::Output;
+
+use aegis_updates::base::base64::Base64;
+use aegis_updates_testbed::api::Api;
+use serde_json::{Value, json};
+
+use crate::cluster::{CURRENT_BUILD, Cluster, NODES, TIMEOUT, address};
+use crate::fixture::{self, FORMAT_2, Scene};
+use crate::scenario;
+
+const MARKER: &str = ".database.aegis-updates-cluster";
+const NEWER: &str = r#"{"format":99,"unknown":true}"#;
+const EXIT_STORAGE: i32 = 70;
+
+fn assert_rejected(output: &Output, what: &str) {
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success(), "{what}: {stderr}");
+    assert!(
+        stderr.contains("format 99") && stderr.contains("newer"),
+        "{what}: {stderr}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn daemon_rejects_each_file_in_a_newer_format_and_leaves_it_unchanged() {
+    let (cluster, _) = fixture::unpack(FORMAT_2, Scene::Paused).await;
+    for (file, newer) in [
+        ("updater/member.json", NEWER),
+        ("updater/joining.json", NEWER),
+        ("updater/manager.json", NEWER),
+        ("updater/ledger/ledger.json", NEWER),
+        ("updater/ledger/told-to-end.json", NEWER),
+        ("updater/supervisor/database.json", NEWER),
+        ("updater/supervisor/allowed.json", NEWER),
+        ("updater/raft/format", "99\n"),
+        (MARKER, NEWER),
+    ] {
+        let path = cluster.path("db1").join(file);
+        let original = fs::read(&path).ok();
+        fs::write(&path, newer).unwrap();
+        let serve = cluster.serve_command("db1").output();
+        let output = tokio::time::timeout(TIMEOUT, serve)
+            .await
+            .expect(file)
+            .unwrap();
+        assert_rejected(&output, file);
+        assert_eq!(output.status.code(), Some(EXIT_STORAGE), "{file}");
+        assert_eq!(fs::read_to_string(&path).unwrap(), newer, "{file}");
+        match original {
+            Some(bytes) => fs::write(&path, bytes).unwrap(),
+            None => fs::remove_file(&path).unwrap(),
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn newer_backup_and_journal_export_are_rejected() {
+    let mut cluster = Cluster::new(CURRENT_BUILD).await;
+    scenario::form(&mut cluster).await;
+    for (write, read) in [
+        ("cluster backup", "cluster restore newer --yes"),
+        ("journal export", "journal verify newer"),
+    ] {
+        let written = cluster.run("db1", write).await;
+        let newer = written.replacen(r#""format":2"#, r#""format":99"#, 1);
+        fs::write(cluster.path("newer"), newer).unwrap();
+        assert_rejected(&cluster.try_run("db1", read).await, read);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_of_a_newer_cluster_version_is_rejected() {
+    let mut cluster = Cluster::new(CURRENT_BUILD).await;
+    scenario::form(&mut cluster).await;
+    let token = fs::read_to_string(cluster.path("admin.token")).unwrap();
+    let api = Api {
+        members: Vec::new(),
+        token: token.trim().to_owned(),
+    };
+    for (version, code) in [(3, json!("cluster_version")), (2, Value::Null)] {
+        let settings =
+            json!({ "cluster": null, "version": version, "next_plan": 1, "cache_floor": 0 });
+        let row = Base64::from(rmp_serde::to_vec_named(&settings).unwrap());
+        let body =
+            json!({ "cluster": "lost", "epoch": 1, "rows": [{ "key": "settings", "value": row }] });
+        let member = address("db1", 7460);
+        let response = api.at(&member, "POST", "/records", Some(&body), None).await;
+        assert_eq!(response.unwrap().body["code"], code, "version {version}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn marker_and_store_get_their_format_number_at_finalize() {
+    let (mut cluster, _) = fixture::unpack(FORMAT_2, Scene::Paused).await;
+    cluster.start_all().await;
+    let formats = |node: &str| {
+        let read = |file| fs::read_to_string(cluster.path(node).join(file)).unwrap();
+        let marker: Value = serde_json::from_str(&read(MARKER)).unwrap();
+        (marker["format"].as_u64(), read("updater/raft/format"))
+    };
+    assert_eq!(cluster.get("db1", "/cluster").await["version"], 1);
+    for node in NODES {
+        assert_eq!(formats(node), (None, "1\n".to_owned()), "{node}");
+    }
+    let finalize = async || {
+        let output = cluster.try_run("db1", "cluster finalize --yes").await;
+        output.status.success().then_some(())
+    };
+    cluster.wait_for("the cluster is finalized", finalize).await;
+    for node in NODES {
+        let is_raised = async || (formats(node) == (Some(2), "2\n".to_owned())).then_some(());
+        cluster
+            .wait_for("the format numbers are written", is_raised)
+            .await;
+    }
+}

@@ -1,0 +1,234 @@
+//! Starts this build on each fixture, checks the contents, and finishes the open plan.
+
+use std::fs;
+
+use aegis_updates_raft::pki::{self, Authority, Credentials};
+use serde_json::Value;
+
+use crate::cluster::{Cluster, NODES};
+use crate::fixture::{self, FORMAT_1, FORMAT_2, JOURNAL, Manifest, PENDING_PLAN, Scene};
+use crate::scenario::{self, NEW_VERSION, OLD_VERSION};
+
+/// Response fields that are not stored: text for people, and values derived from the current
+/// state. `drain_then` is `in_flight` now.
+const NOT_COMPARED: [&str; 9] = [
+    "told",
+    "next",
+    "for_ms",
+    "in_hand",
+    "quorum_lost",
+    "waiting",
+    "activation",
+    "records",
+    "drain_then",
+];
+
+#[tokio::test(flavor = "multi_thread")]
+async fn format_1_roll_in_progress_completes() {
+    let (cluster, manifest) = open(FORMAT_1, Scene::InProgress).await;
+    complete(&cluster, &manifest).await;
+    assert_credentials_are_migrated(&cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn format_1_paused_roll_resumes_and_can_be_rolled_back() {
+    let (cluster, manifest) = open(FORMAT_1, Scene::Paused).await;
+    resume(&cluster, &manifest).await;
+    let rollback = format!("rollback {} --yes", manifest.open_plan);
+    cluster.run("db1", &rollback).await;
+    assert_serving(&cluster, OLD_VERSION).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn format_1_rollback_in_progress_completes() {
+    let (cluster, manifest) = open(FORMAT_1, Scene::RollingBack).await;
+    roll_back(&cluster, &manifest).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn format_2_roll_in_progress_completes() {
+    let (cluster, manifest) = open(FORMAT_2, Scene::InProgress).await;
+    for (key, floor) in [("prices", 12), ("other", 5)] {
+        let set = |epoch: u64| format!("cache set {key} value --epoch {epoch}");
+        let stale = cluster.try_run("db1", &set(floor - 1)).await;
+        assert!(!stale.status.success(), "{stale:?}");
+        cluster.run("db1", &set(floor)).await;
+    }
+    complete(&cluster, &manifest).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn format_2_paused_roll_resumes() {
+    let (cluster, manifest) = open(FORMAT_2, Scene::Paused).await;
+    resume(&cluster, &manifest).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn format_2_rollback_in_progress_completes() {
+    let (cluster, manifest) = open(FORMAT_2, Scene::RollingBack).await;
+    roll_back(&cluster, &manifest).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn format_2_export_verifies_and_backup_restores() {
+    let (mut cluster, _) = fixture::unpack(FORMAT_2, Scene::InProgress).await;
+    cluster.run("db1", "journal verify journal.jsonl").await;
+    fs::remove_dir_all(cluster.path("db1/updater")).unwrap();
+    fs::remove_file(cluster.path("db1/.database.aegis-updates-cluster")).unwrap();
+    scenario::init(&mut cluster).await;
+    assert_eq!(cluster.get("db1", "/cluster").await["version"], 2);
+
+    cluster
+        .run("db1", "cluster restore backup.jsonl --yes")
+        .await;
+    assert_tokens_work(&cluster).await;
+    assert!(cluster.run("db1", "scope list").await.contains("payments"));
+    assert!(
+        cluster
+            .run("db1", "release list")
+            .await
+            .contains(NEW_VERSION)
+    );
+}
+
+async fn open(commit: &str, scene: Scene) -> (Cluster, Manifest) {
+    let (mut cluster, manifest) = fixture::unpack(commit, scene).await;
+    let snapshots = fs::read_dir(cluster.path("db1/updater/raft/images")).unwrap();
+    assert_ne!(snapshots.count(), 0, "the fixture has a Raft snapshot");
+    cluster.start_all().await;
+    assert_members_agree(&cluster).await;
+    for node in NODES {
+        assert_contents(&cluster, node, &manifest, scene).await;
+    }
+    assert_tokens_work(&cluster).await;
+    (cluster, manifest)
+}
+
+async fn resume(cluster: &Cluster, manifest: &Manifest) {
+    let resume = format!("plan resume {} --forward --yes", manifest.open_plan);
+    cluster.run("db1", &resume).await;
+    complete(cluster, manifest).await;
+}
+
+async fn complete(cluster: &Cluster, manifest: &Manifest) {
+    scenario::finish(cluster, &manifest.open_plan, "Completed").await;
+    assert_serving(cluster, NEW_VERSION).await;
+    assert_members_agree(cluster).await;
+}
+
+async fn roll_back(cluster: &Cluster, manifest: &Manifest) {
+    scenario::finish(cluster, &manifest.open_plan, "RolledBack").await;
+    assert_serving(cluster, OLD_VERSION).await;
+    assert_members_agree(cluster).await;
+    // A backup needs a state snapshot, for which the members sign a digest of their state.
+    scenario::save_output(cluster, "new.jsonl", "cluster backup").await;
+    cluster.run("db1", "journal verify new.jsonl").await;
+}
+
+/// Everything that the released build reported is still reported.
+async fn assert_contents(cluster: &Cluster, node: &str, manifest: &Manifest, scene: Scene) {
+    let recorded = |route: &str| manifest.responses.get(route);
+    for plan in recorded("/plans").unwrap()["plans"].as_array().unwrap() {
+        let id = plan["id"].as_str().unwrap();
+        let now = cluster.get(node, &format!("/plans/{id}")).await["plan"].take();
+        if id == PENDING_PLAN && scene == Scene::Paused {
+            assert_eq!(now["status"], "Cancelled", "the unapplied entry is applied");
+        } else if id != manifest.open_plan || scene == Scene::Paused {
+            assert_contains(&now, plan, &format!("{node} {id}"));
+        }
+    }
+    for route in ["/tokens", "/scopes", "/releases", "/snapshots"] {
+        if let Some(before) = recorded(route) {
+            assert_contains(
+                &cluster.get(node, route).await,
+                before,
+                &format!("{node} {route}"),
+            );
+        }
+    }
+    let journal = cluster.get(node, JOURNAL).await;
+    assert_contains(
+        &journal["records"],
+        &recorded(JOURNAL).unwrap()["records"],
+        "journal",
+    );
+}
+
+/// Asserts that `now` has every field and array element of `before`, with the same value.
+fn assert_contains(now: &Value, before: &Value, path: &str) {
+    match before {
+        Value::Object(fields) => {
+            let fields = fields.iter();
+            for (name, value) in fields.filter(|(name, _)| !NOT_COMPARED.contains(&name.as_str())) {
+                assert_contains(&now[name], value, &format!("{path}/{name}"));
+            }
+        }
+        Value::Array(elements) => {
+            for (index, value) in elements.iter().enumerate() {
+                assert_contains(&now[index], value, &format!("{path}/{index}"));
+            }
+        }
+        _ => assert_eq!(now, before, "{path}"),
+    }
+}
+
+async fn assert_tokens_work(cluster: &Cluster) {
+    let list = |token: &str| format!("plan list {}", scenario::with_token(token));
+    cluster.run("db1", &list("viewer")).await;
+    let revoked = cluster.try_run("db1", &list("revoked")).await;
+    assert_eq!(revoked.status.code(), Some(4), "{revoked:?}");
+}
+
+/// Every member has the same state digest at the same index, and an intact journal.
+pub async fn assert_members_agree(cluster: &Cluster) {
+    let at_same_index = async || {
+        let path = "/cluster?consistency=local&digest=true";
+        let states = NODES.map(|node| cluster.try_get(node, path));
+        let states = futures_util::future::join_all(states).await;
+        let states: Vec<Value> = states
+            .into_iter()
+            .map(|state| Some(state?["state"].take()))
+            .collect::<Option<_>>()?;
+        states
+            .iter()
+            .all(|state| state["index"] == states[0]["index"])
+            .then_some(states)
+    };
+    let states = cluster
+        .wait_for("all members are at one index", at_same_index)
+        .await;
+    assert!(states[0]["digest"].is_string());
+    assert!(
+        states.iter().all(|state| *state == states[0]),
+        "{states:#?}"
+    );
+    for node in NODES {
+        let verified = cluster.get(node, "/journal/verify").await;
+        assert_eq!(verified["intact"], true, "{verified}");
+    }
+}
+
+/// Asks each database itself for its version.
+pub async fn assert_serving(cluster: &Cluster, version: &str) {
+    for node in NODES {
+        assert_eq!(
+            cluster.database_health(node).await,
+            format!(r#"{{"version":"{version}"}}"#),
+            "{node}"
+        );
+    }
+}
+
+/// Format 1 issued certificates for 90 days, and kept the CA key on the first host only.
+async fn assert_credentials_are_migrated(cluster: &Cluster) {
+    for node in NODES {
+        let tls = cluster.path(node).join("updater/tls");
+        let is_migrated = async || {
+            let own = Credentials::load(&tls).ok()??;
+            let is_renewed = pki::expiry(&own.certificate_pem)? == pki::expiry(&own.authority_pem)?;
+            (is_renewed && Authority::load(&tls).ok()?.len() == 1).then_some(())
+        };
+        let what = format!("{node} has the CA key and a renewed certificate");
+        cluster.wait_for(&what, is_migrated).await;
+    }
+}

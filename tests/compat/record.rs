@@ -1,0 +1,152 @@
+//! Records a fixture with a released build. `cargo xtask fixture COMMIT` runs this.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use serde_json::{Map, Value, json};
+
+use crate::cluster::{Cluster, NODES, released_build};
+use crate::fixture::{self, Manifest, Scene};
+use crate::scenario;
+
+/// Not part of the stored data, or specific to the machine that recorded it.
+const EXCLUDED: [&str; 7] = [
+    "*.sock",
+    "LOG*",
+    "daemon.log",
+    "database.log",
+    "config.toml",
+    "fail-point*",
+    "stripped",
+];
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a released build: cargo xtask fixture COMMIT"]
+async fn record_fixture() {
+    let commit = released_commit();
+    let output = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::new(released_build()).await;
+    cluster
+        .environment
+        .push(("AEGIS_UPDATES_IMAGE_EVERY", "100".to_owned()));
+    scenario::form(&mut cluster).await;
+    scenario::add_history(&cluster).await;
+    if commit != fixture::FORMAT_1 {
+        scenario::add_format_2_features(&cluster).await;
+    }
+
+    let plan = scenario::start_roll(&cluster).await;
+    save(&mut cluster, &plan, output.path(), Scene::InProgress).await;
+
+    cluster.run("db1", &format!("plan pause {plan}")).await;
+    let is_at_rest =
+        |plan: &Value| plan["status"] == "Paused" && !scenario::has_node(plan, "Updating");
+    cluster.wait_for_plan(&plan, is_at_rest).await;
+    save(&mut cluster, &plan, output.path(), Scene::Paused).await;
+
+    cluster
+        .run(
+            "db1",
+            &format!("plan resume {plan} --rollback --yes {}", detach()),
+        )
+        .await;
+    let is_rolling_back =
+        |plan: &Value| plan["status"] == "RollingBack" && scenario::has_node(plan, "Draining");
+    cluster.wait_for_plan(&plan, is_rolling_back).await;
+    save(&mut cluster, &plan, output.path(), Scene::RollingBack).await;
+
+    let archive = fixture::archive(&commit);
+    let mut tar = Command::new("tar");
+    tar.args([
+        "--sort=name",
+        "--owner=0",
+        "--group=0",
+        "--numeric-owner",
+        "-I",
+        "zstd -19 --long=26",
+        "-cf",
+    ]);
+    run(tar.arg(&archive).arg("-C").arg(output.path()).arg("."));
+    println!("recorded {}", archive.display());
+}
+
+/// Stops the daemons, copies the cluster's files, and starts the daemons again.
+async fn save(cluster: &mut Cluster, plan: &str, output: &Path, scene: Scene) {
+    let mut responses = Map::new();
+    for path in fixture::COMPARED_ROUTES {
+        if let Some(response) = cluster.try_get("db1", path).await {
+            responses.insert(path.to_owned(), response);
+        }
+    }
+    if scene == Scene::Paused {
+        leave_an_entry_unapplied(cluster).await;
+    }
+    cluster.stop_all().await;
+
+    let directory = output.join(scene.name());
+    fs::create_dir(&directory).unwrap();
+    let copy = format!(
+        "tar -c {} . | tar -x -C \"$0\"",
+        EXCLUDED
+            .map(|pattern| format!("--exclude='{pattern}'"))
+            .join(" ")
+    );
+    run(Command::new("bash")
+        .args(["-o", "pipefail", "-c", &copy])
+        .arg(&directory)
+        .current_dir(cluster.path("")));
+    let manifest = Manifest {
+        recorded_at: fixture::unix_time(),
+        open_plan: plan.to_owned(),
+        responses,
+    };
+    fs::write(
+        directory.join(fixture::MANIFEST),
+        json!(manifest).to_string(),
+    )
+    .unwrap();
+    cluster.start_all().await;
+}
+
+/// Cancels the pending plan, and kills both followers after they append that entry and before they
+/// apply it. The next build then applies an entry that the leader applied with this one.
+async fn leave_an_entry_unapplied(cluster: &Cluster) {
+    let leader = cluster.get("db1", "/cluster").await["leader"].take();
+    let leader = leader.as_str().unwrap();
+    let followers = || NODES.into_iter().filter(|node| *node != leader);
+    for node in followers() {
+        fs::write(cluster.path(node).join("fail-point"), "state.before").unwrap();
+    }
+    let cancel = format!("plan cancel {} --yes {}", fixture::PENDING_PLAN, detach());
+    cluster.try_run(leader, &cancel).await;
+    let were_killed = async || {
+        let reached = |node| cluster.path(node).join("fail-point.reached").exists();
+        followers().all(reached).then_some(())
+    };
+    cluster
+        .wait_for("both followers are killed", were_killed)
+        .await;
+    let plan = format!("/plans/{}?consistency=local", fixture::PENDING_PLAN);
+    assert_eq!(
+        cluster.get(leader, &plan).await["plan"]["status"],
+        "Cancelled"
+    );
+}
+
+fn released_commit() -> String {
+    std::env::var("RELEASED_COMMIT").unwrap()
+}
+
+/// The flag that makes a command return without following its plan. The first release never follows.
+fn detach() -> &'static str {
+    if released_commit() == fixture::FORMAT_1 {
+        ""
+    } else {
+        "--detach"
+    }
+}
+
+fn run(command: &mut Command) {
+    assert!(command.status().unwrap().success(), "{command:?}");
+}

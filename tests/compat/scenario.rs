@@ -1,0 +1,218 @@
+//! The operator's actions that fill a cluster with state.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+use std::process::Command;
+
+use aegis_updates::base::digest::Digest;
+use serde_json::Value;
+
+use crate::cluster::{CURRENT_BUILD, Cluster, NODES, ORIGIN, address};
+
+const FAST: &str = "--soak 200ms --ready-settle 100ms --on-quorum-loss pause";
+/// The version that the open plan installs, and the one that it replaces.
+pub const NEW_VERSION: &str = "1.3.0";
+pub const OLD_VERSION: &str = "1.1.0";
+
+/// Writes a release of the fixture database, and returns its digest.
+fn mint(cluster: &Cluster, version: &str, path: &Path) -> Digest {
+    let example = Path::new(CURRENT_BUILD).with_file_name("examples/fixture-database");
+    let stripped = cluster.path("stripped");
+    let status = Command::new("strip")
+        .arg("-o")
+        .arg(&stripped)
+        .arg(example)
+        .status();
+    assert!(status.unwrap().success());
+    let bytes = [fs::read(stripped).unwrap(), format!("\n{version}").into()].concat();
+    fs::write(path, &bytes).unwrap();
+    fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
+    Digest::of(&bytes)
+}
+
+/// Publishes a release, and returns the arguments that select it.
+fn publish(cluster: &Cluster, version: &str) -> String {
+    let digest = mint(cluster, version, &cluster.path("origin").join(version));
+    format!("{version} --url http://{ORIGIN}/{version} --sha256 {digest}")
+}
+
+pub async fn save_output(cluster: &Cluster, file: &str, arguments: &str) {
+    fs::write(cluster.path(file), cluster.run("db1", arguments).await).unwrap();
+}
+
+/// The arguments that send a command over HTTP, with the token in `NAME.token`.
+pub fn with_token(name: &str) -> String {
+    format!(
+        "--token-file {name}.token --endpoint http://{}",
+        address("db1", 7460)
+    )
+}
+
+pub async fn create_plan(cluster: &Cluster, arguments: &str) -> String {
+    let create = format!(
+        "plan create {arguments} {FAST} -o json {}",
+        with_token("admin")
+    );
+    let created: Value = serde_json::from_str(&cluster.run("db1", &create).await).unwrap();
+    let plan = created.get("plan").unwrap_or(&created);
+    plan["id"].as_str().unwrap().to_owned()
+}
+
+/// Retries while a gate blocks the plan, as one does shortly after an election.
+async fn execute(cluster: &Cluster, plan: &str) {
+    let execute = format!("plan execute {plan} --yes");
+    let attempt = async || {
+        cluster
+            .try_run("db1", &execute)
+            .await
+            .status
+            .success()
+            .then_some(())
+    };
+    cluster.wait_for(&execute, attempt).await;
+}
+
+async fn roll(cluster: &Cluster, release: &str, status: &str) {
+    let plan = create_plan(cluster, &format!("{release} --drain-grace 100ms")).await;
+    execute(cluster, &plan).await;
+    cluster
+        .wait_for_plan(&plan, |plan| plan["status"] == status)
+        .await;
+}
+
+/// Forms a cluster of `db1` alone.
+pub async fn init(cluster: &mut Cluster) {
+    save_output(
+        cluster,
+        "admin.token",
+        "cluster init --config db1/config.toml",
+    )
+    .await;
+    cluster.start("db1");
+    cluster.get("db1", "/cluster").await;
+}
+
+/// Forms the cluster, with every database on 1.0.0.
+pub async fn form(cluster: &mut Cluster) {
+    for node in NODES {
+        mint(cluster, "1.0.0", &cluster.path(node).join("database"));
+    }
+    init(cluster).await;
+    for node in ["db2", "db3"] {
+        save_output(cluster, "join.token", "cluster join-token").await;
+        let join = format!("cluster join --config {node}/config.toml --join-token-file join.token");
+        cluster.run(node, &join).await;
+        cluster.start(node);
+        cluster.get(node, "/cluster").await;
+    }
+    let all_vote = async || {
+        let voters = cluster.try_get("db1", "/cluster").await?["voters"].take();
+        (voters.as_array()?.len() == NODES.len()).then_some(())
+    };
+    cluster.wait_for("all members vote", all_vote).await;
+}
+
+/// Creates tokens, and a plan in every status that is not live. Ends on [`OLD_VERSION`].
+pub async fn add_history(cluster: &Cluster) {
+    save_output(
+        cluster,
+        "viewer.token",
+        "token create --role viewer --id monitor",
+    )
+    .await;
+    save_output(
+        cluster,
+        "revoked.token",
+        "token create --role operator --id former",
+    )
+    .await;
+    cluster
+        .run("db1", "token revoke former --yes --reason left")
+        .await;
+    roll(cluster, &publish(cluster, OLD_VERSION), "Completed").await;
+    let bad = publish(cluster, "1.2.0-bad") + " --verify-deadline 2s";
+    roll(cluster, &bad, "RolledBack").await;
+    let corrupt = publish(cluster, "1.2.1");
+    mint(cluster, "another file", &cluster.path("origin/1.2.1"));
+    roll(cluster, &corrupt, "Failed").await;
+    let cancelled = create_plan(cluster, &publish(cluster, "1.2.2")).await;
+    cluster
+        .run("db1", &format!("plan cancel {cancelled} --yes"))
+        .await;
+    create_plan(cluster, &publish(cluster, "1.2.3")).await;
+}
+
+/// Adds what stored format 2 introduced. From here on, plans need a signed release and an approval.
+pub async fn add_format_2_features(cluster: &Cluster) {
+    publish(cluster, NEW_VERSION);
+    for command in [
+        "release keygen root.key",
+        "release keygen release.key",
+        "release keygen approver.key",
+        "release init origin/signed --root-key root.key --key release.key",
+        &format!(
+            "release add origin/signed origin/{NEW_VERSION} --version {NEW_VERSION} --key release.key"
+        ),
+        &format!(
+            "release trust origin/signed/metadata/1.root.json --at http://{ORIGIN}/signed --yes"
+        ),
+        "node label db2 role=replica",
+        "scope set payments --nodes db1,db2",
+        "cache invalidate prices --epoch 12 --yes",
+        "cache invalidate --all --epoch 5 --yes",
+    ] {
+        cluster.run("db1", command).await;
+    }
+    let approver = "token create --role approver --id approver --key approver.key.pub";
+    save_output(cluster, "approver.token", approver).await;
+    cluster.run("db1", "cluster set --approvals 1 --yes").await;
+    save_output(cluster, "backup.jsonl", "cluster backup").await;
+    save_output(cluster, "journal.jsonl", "journal export").await;
+}
+
+/// Starts a roll to [`NEW_VERSION`], and returns its id when one node is updated and the next is
+/// draining.
+pub async fn start_roll(cluster: &Cluster) -> String {
+    let is_signed = cluster.path("approver.token").exists();
+    let release = if is_signed {
+        NEW_VERSION.to_owned()
+    } else {
+        publish(cluster, NEW_VERSION)
+    };
+    let plan = create_plan(cluster, &format!("{release} --drain-grace 2s")).await;
+    if is_signed {
+        let approver = with_token("approver");
+        let approve = format!("plan approve {plan} --key approver.key --yes {approver}");
+        cluster.run("db1", &approve).await;
+    }
+    execute(cluster, &plan).await;
+    let is_half_done = |plan: &Value| has_node(plan, "Updated") && has_node(plan, "Draining");
+    cluster.wait_for_plan(&plan, is_half_done).await;
+    plan
+}
+
+/// Whether any node of the plan has this status or is at this step.
+pub fn has_node(plan: &Value, state: &str) -> bool {
+    let nodes = plan["nodes"].to_string();
+    nodes.contains(&format!("\"{state}\""))
+}
+
+/// Waits until the plan has `status`. A restart of all daemons can count as a loss of quorum and
+/// pause the plan. In that case it is resumed, as an operator would.
+pub async fn finish(cluster: &Cluster, id: &str, status: &str) {
+    loop {
+        let is_running =
+            |plan: &Value| plan["status"] == "InProgress" || plan["status"] == "RollingBack";
+        let plan = cluster.wait_for_plan(id, |plan| !is_running(plan)).await;
+        if plan["status"] == status {
+            return;
+        }
+        let lost_quorum =
+            plan["status"] == "Paused" && plan["detail"].to_string().contains("quorum");
+        assert!(lost_quorum, "{plan:#}");
+        cluster
+            .run("db1", &format!("plan resume {id} --forward --yes"))
+            .await;
+    }
+}

@@ -1,0 +1,89 @@
+//! `cargo xtask fixture` and `cargo xtask upgrade`: runs that need the build of a released commit.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+
+use crate::setup::{self, FEATURES, Ready};
+use crate::step::{Failure, answer, at, run};
+
+/// The release that wrote stored format 1.
+const FORMAT_1: &str = "35a038b9";
+/// The newest release. Its daemons must work in one cluster with this build's.
+const PREVIOUS: &str = "4e5226d1";
+
+/// Records `tests/compat/fixtures/COMMIT.tar.zst` with the build of that commit.
+pub fn fixture(arguments: &[String]) -> Result<(), Failure> {
+    let [commit] = arguments else {
+        return Err(Failure("usage: cargo xtask fixture COMMIT".to_owned()));
+    };
+    if answer(Command::new("zstd").arg("--version")).is_err() {
+        let help = "recording a fixture needs zstd: apt-get install zstd";
+        return Err(Failure(help.to_owned()));
+    }
+    let ready = setup::ready()?;
+    run_test(&ready, commit, "compat", "record::record_fixture")
+}
+
+/// Upgrades running clusters of both released builds to this one.
+pub fn upgrade(arguments: &[String]) -> Result<(), Failure> {
+    if !arguments.is_empty() {
+        return Err(Failure("usage: cargo xtask upgrade".to_owned()));
+    }
+    let ready = setup::ready()?;
+    run_test(&ready, PREVIOUS, "daemons", "two_builds::")?;
+    run_test(&ready, FORMAT_1, "compat", "live_migration::")
+}
+
+/// Runs the ignored tests that match `filter`, and tells them where the released build is.
+fn run_test(ready: &Ready, commit: &str, binary: &str, filter: &str) -> Result<(), Failure> {
+    let (commit, program) = build(ready, commit)?;
+    run(ready
+        .cargo()
+        .args(["build", "--workspace", "--bins", "--examples"])
+        .args(FEATURES))?;
+    run(ready
+        .cargo()
+        .env("RELEASED_COMMIT", commit)
+        .env("RELEASED_BUILD", program)
+        .args(["test", "--workspace", "--test", binary])
+        .args(FEATURES)
+        .args(["--", "--ignored", "--nocapture", "--test-threads=1", filter]))
+}
+
+/// Builds a commit once per target directory. Returns its short hash and its binary.
+fn build(ready: &Ready, commit: &str) -> Result<(String, PathBuf), Failure> {
+    let git = || {
+        let mut git = Command::new("git");
+        git.current_dir(ready.workspace());
+        git
+    };
+    let commit = answer(git().args(["rev-parse", "--short=8", &format!("{commit}^{{commit}}")]))?;
+    let commit = commit.trim().to_owned();
+    let target = ready.target_directory().join("released");
+    let program = target.join(format!("aegis-updates-{commit}"));
+    if program.exists() {
+        return Ok((commit, program));
+    }
+    let (source, archive) = (target.join(&commit), target.join("source.tar"));
+    fs::create_dir_all(&source).map_err(at(source.display()))?;
+    run(git().args(["archive", &commit, "--output"]).arg(&archive))?;
+    run(Command::new("tar")
+        .arg("-xf")
+        .arg(&archive)
+        .current_dir(&source))?;
+    // Fixtures need fail points and frequent Raft snapshots. The feature had two names.
+    let feature = match commit.as_str() {
+        FORMAT_1 => "aegis-updates/sabotage",
+        _ => "aegis-updates/testing",
+    };
+    run(ready
+        .cargo()
+        .current_dir(&source)
+        .env("CARGO_TARGET_DIR", &target)
+        .args(["build", "--locked", "--workspace", "--bin", "aegis-updates"])
+        .args(["--features", feature]))?;
+    let built = target.join("debug/aegis-updates");
+    fs::rename(&built, &program).map_err(at(built.display()))?;
+    Ok((commit, program))
+}
