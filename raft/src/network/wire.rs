@@ -30,6 +30,8 @@ pub const JOIN: &str = "/join";
 pub(super) struct VoteAsk {
     pub(super) ballot: Ballot,
     last: Option<Position>,
+    /// The leader authorized this election, so a voter ignores its leader lease. Released daemons cannot decode a vote
+    /// request without this field.
     leadership_transfer: bool,
 }
 
@@ -315,6 +317,30 @@ impl From<TransferAnswer> for TransferLeaderResponse<Types> {
                     actual: log_id(actual),
                 })
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::encoding::{decode, encode};
+    use crate::types::Vote;
+
+    #[test]
+    fn vote_request_carries_the_released_transfer_flag() {
+        #[derive(Deserialize)]
+        struct Released {
+            leadership_transfer: bool,
+        }
+        for leadership_transfer in [false, true] {
+            let request = VoteRequest {
+                leadership_transfer,
+                ..VoteRequest::new(Vote::new(2, 1), None)
+            };
+            let bytes = encode(&VoteAsk::from(request)).unwrap();
+            let released: Released = decode("vote request", &bytes).unwrap();
+            assert_eq!(released.leadership_transfer, leadership_transfer);
         }
     }
 }

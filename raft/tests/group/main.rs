@@ -7,6 +7,7 @@ mod authority;
 mod cluster;
 mod crash;
 mod departed;
+mod elections;
 mod network;
 mod restored;
 mod store;

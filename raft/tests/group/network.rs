@@ -238,7 +238,7 @@ async fn a_host_with_the_token_may_ask_to_join_and_nothing_else() {
 
 /// A network that can be cut while it is used.
 #[derive(Default)]
-struct Cut {
+pub struct Cut {
     rule: Mutex<Option<Rule>>,
     asked: Mutex<Vec<(u64, Kind)>>,
 }
@@ -246,12 +246,12 @@ struct Cut {
 type Rule = fn(u64, u64, Kind) -> Verdict;
 
 impl Cut {
-    fn set(&self, rule: Option<Rule>) {
+    pub fn set(&self, rule: Option<Rule>) {
         *self.rule.lock().unwrap() = rule;
     }
 
     /// How often a member sent something.
-    fn asked(&self, from: u64, kind: Kind) -> usize {
+    pub fn asked(&self, from: u64, kind: Kind) -> usize {
         let asked = self.asked.lock().unwrap();
         asked.iter().filter(|sent| **sent == (from, kind)).count()
     }
@@ -267,7 +267,7 @@ impl Faults for Cut {
     }
 }
 
-async fn cut_world() -> (World, Arc<Cut>, Vec<Host>) {
+pub async fn cut_world() -> (World, Arc<Cut>, Vec<Host>) {
     let mut world = World::new();
     let cut = Arc::new(Cut::default());
     world.faults = Some(cut.clone());

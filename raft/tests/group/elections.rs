@@ -1,0 +1,116 @@
+//! Election behaviour that an openraft upgrade could break without causing a compile error.
+
+use std::time::Duration;
+
+use aegis_updates_raft::network::{Kind, Verdict};
+use http::{Request, StatusCode};
+use hyper::body::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::network::cut_world;
+use crate::support::{Host, LATE, SOON, TIMING, World, agree, eventually, put};
+
+/// The upper limit of the adaptive election timeout.
+const ADAPTIVE_TIMEOUT_MAX: Duration = Duration::from_secs(3);
+
+fn isolate_member_3(from: u64, to: u64, _: Kind) -> Verdict {
+    if from == 3 || to == 3 {
+        Verdict::Drop
+    } else {
+        Verdict::Pass
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn election_timeout_grows_after_a_heartbeat_gap() {
+    let fixed_timeout_max = Duration::from_millis(2 * TIMING.election_max_ms);
+    assert!(fixed_timeout_max < ADAPTIVE_TIMEOUT_MAX);
+    let (_world, cut, hosts) = cut_world().await;
+    let contact_age = || hosts[2].member.leader_contact_age().unwrap();
+
+    // The timeout is three times the longest recent gap, so this gap raises it to its limit.
+    let gap = ADAPTIVE_TIMEOUT_MAX / 3;
+    cut.set(Some(isolate_member_3));
+    eventually("member 3 misses heartbeats", || contact_age() > gap).await;
+    cut.set(None);
+    eventually("member 3 receives a heartbeat", || contact_age() < gap).await;
+    put(&hosts[0], "a", "2").await.unwrap();
+    agree(&[&hosts[0], &hosts[2]]).await;
+
+    let pre_votes = cut.asked(3, Kind::PreVote);
+    cut.set(Some(isolate_member_3));
+    eventually("member 3 starts a pre-vote", || {
+        cut.asked(3, Kind::PreVote) > pre_votes
+    })
+    .await;
+    let waited = contact_age();
+    assert!(
+        waited >= ADAPTIVE_TIMEOUT_MAX,
+        "member 3 campaigned after only {waited:?}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn released_transfer_flag_overrides_the_leader_lease() {
+    let mut world = World::new();
+    // The leases must not expire during the test.
+    world.timing.election_min_ms = 60_000;
+    world.timing.election_max_ms = 90_000;
+    let hosts = world.form(3).await;
+    let index = hosts[0].member.read_index(LATE).await.unwrap();
+    for host in &hosts {
+        host.member.applied(index, LATE).await.unwrap();
+    }
+    let term = hosts[0].member.view().term;
+
+    // Member 1 holds the leader's quorum lease, and member 3 holds a follower's lease.
+    for voter in [1, 3] {
+        assert!(!request_vote(&hosts[1], voter, term, false).await);
+        assert!(request_vote(&hosts[1], voter, term, true).await);
+    }
+}
+
+/// Requests a vote for the term after `term`, encoded as released daemons encode it. Returns whether it was granted.
+async fn request_vote(candidate: &Host, voter: u64, term: u64, leadership_transfer: bool) -> bool {
+    #[derive(Serialize)]
+    struct Ballot {
+        term: u64,
+        node: u64,
+        committed: bool,
+    }
+    #[derive(Serialize)]
+    struct Position {
+        term: u64,
+        leader: u64,
+        index: u64,
+    }
+    #[derive(Serialize)]
+    struct VoteRequest {
+        ballot: Ballot,
+        last: Option<Position>,
+        leadership_transfer: bool,
+    }
+    #[derive(Deserialize)]
+    struct VoteResponse {
+        granted: bool,
+    }
+    let body = rmp_serde::to_vec_named(&VoteRequest {
+        ballot: Ballot {
+            term: term + 1,
+            node: candidate.member.id(),
+            committed: false,
+        },
+        last: Some(Position {
+            term,
+            leader: 1,
+            index: candidate.member.view().last_log.unwrap(),
+        }),
+        leadership_transfer,
+    });
+    let request = Request::post("/raft/v1/vote").body(Bytes::from(body.unwrap()));
+    let client = candidate.member.peer_client();
+    let response = client.request(voter, request.unwrap(), SOON).await.unwrap();
+    assert_eq!(response.status(), StatusCode::OK);
+    let response: VoteResponse = rmp_serde::from_slice(response.body()).unwrap();
+    response.granted
+}
