@@ -1,9 +1,14 @@
-//! The member's clockwork. openraft's own looks a hundred times a second whether a heartbeat or an election is due,
-//! and this one lets it rest: a leader is told when to speak, and a follower looks again once its leader is silent.
+//! Drives heartbeats and decides when a follower may start an election. It adds three things to openraft's own timer.
 //!
-//! A process that ends hangs up, and its host refuses whoever calls again. Then nobody waits for a silence to last: the
-//! others give up their leases and stand for election one after the other. A leader that only seems to be gone keeps the
-//! lead, since it takes a majority to whom it seems so.
+//! - **Low idle cost.** openraft's timer ticks about five times per heartbeat interval on every member. This task
+//!   disables it on the leader, where it triggers the heartbeats itself, and on a follower that is in contact with the
+//!   leader.
+//! - **An adaptive election timeout.** openraft's timeout is fixed, so late heartbeats on a busy host would cause
+//!   repeated elections. A follower enables the timer only after [`Heard::patience`], which grows with the recent gaps
+//!   between the leader's messages. This relies on `tick(false)` also suspending elections.
+//! - **Fast failover when the leader's process exits.** The leader's connections close and its host refuses new ones.
+//!   The followers then drop their leader leases and campaign in turn, without waiting for the timeout. One follower
+//!   that wrongly suspects the leader cannot depose it, because the other voters still hold their leases.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,13 +26,13 @@ use crate::network::{Heard, Network};
 use crate::types::{Ballot, Raft};
 use crate::view::Participation;
 
-/// The others notice it a moment sooner or later, and vote for nobody before.
+/// Delay before the first campaign. The other voters reject it until they have also detected the leader's exit.
 const NOTICED_WITHIN: Duration = Duration::from_millis(10);
-/// A turn lasts this part of a heartbeat: long enough for an answer, and over soon.
+/// Campaign slots per heartbeat interval. A slot must be long enough for one round trip.
 const TURNS_A_HEARTBEAT: u64 = 4;
-/// So often each may stand before chance decides again.
+/// Campaign slots per voter. After the last one, only the randomized election timeout applies.
 const ROUNDS: usize = 4;
-/// A process that ends closes one thing after the other, and the port where it listened may be the last.
+/// Delays between probes of the leader's port. An exiting process may close its listener after its connections.
 const CLOSES: [Duration; 4] = [
     Duration::ZERO,
     Duration::from_millis(2),
@@ -44,7 +49,7 @@ pub(super) struct Pulse {
 }
 
 impl Pulse {
-    /// Of the same member as the reporter.
+    /// Creates the task for the member that `reporter` belongs to.
     pub(super) fn new(reporter: &Reporter, heard: &Heard, timing: Timing) -> Self {
         Self {
             raft: reporter.raft.clone(),
@@ -70,7 +75,7 @@ impl Pulse {
             let rest = self.beat().await;
             tokio::select! {
                 () = self.heard.hung_up() => self.look_for_the_leader().await,
-                // Whoever was just elected speaks at once: nothing is taken before a majority has answered.
+                // A new leader sends a heartbeat immediately: it rejects writes until a quorum has responded.
                 Ok(()) = role.changed() => {}
                 () = sleep(rest) => {}
             }
@@ -84,7 +89,7 @@ impl Pulse {
         };
         if self.has_ended(leader.node).await && self.heard.lose(leader) {
             tracing::info!(member = leader.node, "the leader's process has ended");
-            // As when a leader hands over to somebody else.
+            // A transfer request that names another member makes openraft drop the local leader lease.
             let farewell = TransferLeaderRequest::new(leader.into(), leader.node, None);
             let _ = self.raft.handle_transfer_leader(farewell).await;
             self.stand(leader).await;
@@ -101,7 +106,7 @@ impl Pulse {
         false
     }
 
-    /// One after the other: who all stand at once vote for themselves.
+    /// Campaigns in this member's slots. Voters take turns because simultaneous campaigns would split the vote.
     async fn stand(&self, lost: Ballot) {
         let (me, voters) = {
             let metrics = self.raft.metrics();
@@ -124,7 +129,7 @@ impl Pulse {
         }
     }
 
-    /// Waits so long for a newer term.
+    /// Returns whether a term newer than `lost` starts before `within` elapses.
     async fn is_followed(&self, lost: Ballot, within: Duration) -> bool {
         let mut metrics = self.raft.metrics();
         let followed = async {
@@ -137,21 +142,21 @@ impl Pulse {
         timeout(within, followed).await.is_ok()
     }
 
-    /// Does what is due, and says how long nothing is.
+    /// Sends a heartbeat (leader) or switches the election timer (follower). Returns the delay until the next call.
     async fn beat(&self) -> Duration {
         let heartbeat = Duration::from_millis(self.timing.heartbeat_ms);
         let clockwork = self.raft.runtime_config();
         if self.raft.metrics().borrow_watched().state == ServerState::Leader {
             clockwork.tick(false);
-            // A core that has stopped needs no heartbeat; the monitor has noticed.
+            // This fails only if the core has stopped, which the monitor handles.
             let _ = self.raft.trigger().heartbeat().await;
             return heartbeat;
         }
-        // No election is due before: it comes a random time after the lease.
+        // openraft never starts an election before the lease expires, so the timer is not needed until then.
         let lease = Duration::from_millis(self.timing.election_max_ms);
         let patience = self.heard.patience(lease);
         let left = self.heard.age().and_then(|age| patience.checked_sub(age));
-        // Nothing left is over: who rested for no time would look again before the clock has moved.
+        // Treat zero as expired. Sleeping for zero would loop without letting a simulated clock advance.
         let left = left.filter(|left| !left.is_zero());
         clockwork.tick(left.is_none());
         left.unwrap_or(heartbeat)

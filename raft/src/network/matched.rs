@@ -1,5 +1,9 @@
-//! How far each follower acknowledged the log of the term that is led from here. openraft's core asserts that no
-//! follower ever holds less again, and dies with the assertion: an answer that says so must not reach it.
+//! Tracks the highest log index that each follower has acknowledged to this leader in the current term.
+//!
+//! A conflict at or below that index means that the follower lost acknowledged entries, for example because it was
+//! restored from an old copy of its directory. The client withholds that response from openraft and notifies the
+//! follower, which then stops voting. openraft has no equivalent: by default it fails a debug assertion, and with
+//! `allow_log_reversion` it replicates the log again and leaves the follower a voter.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};

@@ -1,5 +1,8 @@
-//! After each commit a follower gets a request without entries, which only says so. Under steady writes the next entry would
-//! wait behind it, though it says the same: then that request is left out.
+//! Skips commit-only replication requests under a steady write load.
+//!
+//! If the commit index advances and no entry is pending, openraft sends a request without entries. Requests to a
+//! follower are sequential, so the next entry would wait one round trip behind it. Under steady writes, this module
+//! waits briefly for the next request, which carries the commit index too, and sends only that one.
 
 use std::time::Duration;
 
@@ -9,15 +12,15 @@ use tokio::time::{Instant, timeout};
 
 use crate::types::Types;
 
-/// Writes are steady after so many requests with entries, each so soon after the one before.
+/// The load is steady after this many requests with entries, each within [`STEADY_GAP`] of the previous one.
 const STEADY_AFTER: u32 = 16;
 const STEADY_GAP: Duration = Duration::from_millis(20);
-/// For the next entry. So much later a follower hears of the last commit of a burst.
+/// How long to wait for the next request. The last commit of a burst reaches a follower this much later.
 const WAIT_MAX: Duration = Duration::from_millis(1);
 
 type Request = AppendEntriesRequest<Types>;
 
-/// Each of `requests` goes on where the one before it ended, and knows of no fewer commits.
+/// Each of `requests` must start where the previous one ended and carry an equal or higher commit index.
 pub(super) fn piggybacked(
     requests: impl Stream<Item = Request> + Unpin,
 ) -> impl Stream<Item = Request> {

@@ -1,6 +1,8 @@
-//! When a leader without quorum holds its entries back. openraft silences its heartbeats in phases, so
-//! that members that still hear it get the time to elect another (openraft #2080); entries on their way
-//! would keep those members waiting all the same. It decides nothing for a leader with a quorum.
+//! Pauses log replication while the leader has no quorum.
+//!
+//! With `quorum_loss_probe_interval`, such a leader alternates between quiet and sending periods, so that followers
+//! that still receive its messages can elect a new leader. openraft applies the quiet periods only to heartbeats. A
+//! replication request also renews a follower's lease, so this module applies the same periods to replication.
 
 use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::Duration;
@@ -17,14 +19,14 @@ pub(super) struct Quiet(OnceLock<Phases>);
 
 struct Phases {
     metrics: WatchReceiverOf<Types, RaftMetrics<Types>>,
-    /// The newest term that was led from here, and since when.
+    /// The latest term in which this member was leader, and the time of its first check in that term.
     elected: Mutex<(u64, Instant)>,
     lease: Duration,
     phase: Duration,
 }
 
 impl Quiet {
-    /// `lease` and `phase` as the core has them, so that both fall silent together.
+    /// `lease` and `phase` must match openraft's configuration, so that heartbeats and replication pause together.
     pub(super) fn follow(
         &self,
         metrics: WatchReceiverOf<Types, RaftMetrics<Types>>,
@@ -60,13 +62,13 @@ impl Quiet {
     }
 }
 
-/// True for a leader whose own vote is a majority: nobody has to acknowledge it.
+/// Returns whether this member is the leader and the only voter, and therefore needs no acknowledgements.
 pub(crate) fn leads_alone(metrics: &RaftMetrics<Types>) -> bool {
     let mut voters = metrics.membership_config.voter_ids();
     metrics.state.is_leader() && voters.all(|id| id == metrics.id)
 }
 
-/// Before its first acknowledgement a leader counts from when it first asked here in its term.
+/// Returns the time since the first call in `term`. Used until a quorum first acknowledges the leader.
 fn elected_for(elected: &Mutex<(u64, Instant)>, term: u64) -> Duration {
     let mut elected = elected.lock().unwrap_or_else(PoisonError::into_inner);
     if elected.0 != term {
@@ -75,7 +77,7 @@ fn elected_for(elected: &Mutex<(u64, Instant)>, term: u64) -> Duration {
     elected.1.elapsed()
 }
 
-/// The lease, then a silent phase, then one in which it may speak, and so on.
+/// Returns whether the leader is in a quiet period. After the lease expires, quiet and sending periods alternate.
 fn silent(since_acked: Duration, lease: Duration, phase: Duration) -> bool {
     let Some(over) = since_acked.checked_sub(lease) else {
         return false;
