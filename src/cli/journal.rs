@@ -77,6 +77,9 @@ pub struct List {
     /// Only what is older than this place, as in 1234.0
     #[arg(long)]
     before: Option<Place>,
+    /// List every record after this position, oldest first, as in 1234.0 [default limit: 100]
+    #[arg(long, hide = true, conflicts_with = "before")]
+    after: Option<Place>,
     /// Without the steps of single nodes, and who leads: for a look at a whole week
     #[arg(long, conflicts_with = "all")]
     overview: bool,
@@ -126,18 +129,23 @@ pub async fn run(session: &Session, verbs: Verbs) -> Done {
 
 async fn list(session: &Session, asked: &List) -> Done {
     let format = session.globals.output;
-    let is_brief = format == Format::Table && !asked.all;
+    let is_full = asked.all || asked.after.is_some();
+    let is_brief = format == Format::Table && !is_full;
+    let (order, more) = match asked.after {
+        Some(_) => ("oldest", "more"),
+        None => ("newest", "older"),
+    };
     let (words, limit) = (asked.words(), asked.limit());
     let mut journal = Journal {
         records: Vec::new(),
-        next_cursor: asked.before,
+        next_cursor: asked.after.or(asked.before),
         seen: None,
     };
     // A page may be short, or empty, and not the last.
     loop {
         let left = limit.saturating_sub(journal.records.len());
         let mut query = words.clone();
-        query.push(("order", "newest".to_owned()));
+        query.push(("order", order.to_owned()));
         query.push(("brief", is_brief.to_string()));
         query.extend(asked.overview.then(|| ("overview", "true".to_owned())));
         query.push(("limit", left.min(PAGE).to_string()));
@@ -149,14 +157,14 @@ async fn list(session: &Session, asked: &List) -> Done {
         }
     }
     match format {
-        Format::Table if asked.all => records::whole(&journal.records),
+        Format::Table if is_full => records::whole(&journal.records),
         Format::Table => say::data(&records::lines(&journal.records).join("\n")),
         _ => output::rows(format, &journal, &journal.records, records::PLACES),
     }
     if format == Format::Table
         && let Some(next) = journal.next_cursor
     {
-        note!("older: `{}`", asked.again(&words, next));
+        note!("{more}: `{}`", asked.again(&words, next));
     }
     Ok(Exit::Reached)
 }
@@ -359,6 +367,7 @@ impl List {
     fn limit(&self) -> usize {
         let usual = match self.since {
             Some(_) => PAGE,
+            None if self.after.is_some() => 100,
             None => 30,
         };
         self.limit.unwrap_or(usual)
@@ -379,8 +388,9 @@ impl List {
             .map(|(name, value)| format!(" --{name} {value}"));
         let all = if self.all { " --all" } else { "" };
         let overview = if self.overview { " --overview" } else { "" };
+        let cursor = self.after.map_or("before", |_| "after");
         format!(
-            "aegis-updates journal list{} --limit {}{all}{overview} --before {next}",
+            "aegis-updates journal list{} --limit {}{all}{overview} --{cursor} {next}",
             flags.collect::<String>(),
             self.limit()
         )
