@@ -38,7 +38,7 @@ pub enum TokenVerb {
         #[arg(long)]
         id: Option<String>,
         /// Its holder's public key, with which approvals are signed: the FILE.pub of `release keygen FILE`
-        #[arg(long, value_name = "FILE.pub", required_if_eq("role", "approver"))]
+        #[arg(long, value_name = "FILE.pub")]
         key: Option<PathBuf>,
     },
     /// Tokens and what each may do; never their secrets
@@ -71,6 +71,9 @@ pub async fn run(session: &Session, Verbs::Token(verb): Verbs) -> Done {
     let (client, format) = (&session.client, session.globals.output);
     match verb {
         TokenVerb::Create { role, ttl, id, key } => {
+            if role == Role::Approver && key.is_none() {
+                note!("warning: this token cannot sign approvals; create it with `--key FILE.pub`");
+            }
             let body = CreateToken {
                 key: key.as_deref().map(public_key).transpose()?,
                 id,
