@@ -55,6 +55,9 @@ macro_rules! refusals {
         }
 
         impl Refusal {
+            /// The code, kind and field names of every refusal.
+            pub const CODES: &[(&str, Kind, &[&str])] = &[$(($code, Kind::$kind, &[$($(stringify!($field)),*)?]),)*];
+
             /// Stable, snake_case; also the code of the HTTP answer.
             pub const fn code(&self) -> &'static str {
                 match self { $(Self::$name { .. } => $code,)* }
