@@ -32,6 +32,9 @@ pub struct Cluster {
     pub replacing_ca: Option<String>,
     pub asked: Asked,
     pub live_plans: Vec<PlanId>,
+    /// The first entry of `live_plans`.
+    #[schema(deprecated)]
+    pub live_plan: Option<PlanId>,
     pub run_ms: u64,
     pub journal: JournalHead,
     /// Only where it is asked for: `?digest=true`.
@@ -157,6 +160,7 @@ pub struct Finalized {
 impl Cluster {
     pub fn of(reading: &Reading, consensus: Consensus, identity: Identity) -> Self {
         let state = &reading.state;
+        let live_plans = state.live_plan_ids();
         let formed = state.head.cluster.as_ref();
         let leader = consensus
             .leader
@@ -182,7 +186,8 @@ impl Cluster {
                 insecure_plaintext: identity.insecure_plaintext,
                 supports: Supported::OURS,
             },
-            live_plans: state.live_plan_ids(),
+            live_plan: live_plans.first().copied(),
+            live_plans,
             run_ms: state.run_ms(),
             journal: state.head.journal.clone(),
             state: None,

@@ -1,6 +1,7 @@
 //! Requests about plans, and the answers around one: lists, previews, what a plan waits for.
 
 use std::collections::BTreeMap;
+use std::ops::Deref;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -178,8 +179,45 @@ pub struct Explanation {
     pub status: PlanStatus,
     pub detail: Option<String>,
     /// Of a live plan, with whatever else in the cluster needs a person; empty when nothing is waited for.
-    pub waits: Vec<Wait>,
+    pub waits: Vec<ExplainedWait>,
     pub stale_ms: Option<u64>,
+}
+
+/// A wait, with the deprecated fields that older clients read.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ExplainedWait {
+    #[serde(flatten)]
+    pub wait: Wait,
+    /// When the wait started, on the cluster's `run_ms` clock. Use `for_ms`.
+    #[schema(deprecated)]
+    pub since_ms: Option<u64>,
+    /// When `next` happens, on the cluster's `run_ms` clock. Use `left_ms`.
+    #[schema(deprecated)]
+    pub until_ms: Option<u64>,
+    /// The first three commands of `help`.
+    #[serde(default)]
+    #[schema(deprecated, required = true)]
+    pub commands: Vec<String>,
+}
+
+impl ExplainedWait {
+    pub fn new(wait: Wait, run_ms: u64) -> Self {
+        let commands = wait.help.iter().take(3).map(|help| help.command.clone());
+        Self {
+            since_ms: wait.for_ms.map(|for_ms| run_ms.saturating_sub(for_ms)),
+            until_ms: wait.left_ms.map(|left_ms| run_ms.saturating_add(left_ms)),
+            commands: commands.collect(),
+            wait,
+        }
+    }
+}
+
+impl Deref for ExplainedWait {
+    type Target = Wait;
+
+    fn deref(&self) -> &Wait {
+        &self.wait
+    }
 }
 
 /// What executing a plan would meet now.
@@ -197,6 +235,10 @@ pub struct Preview {
     pub sha256: Option<Digest>,
     pub archive_sha256: Option<Digest>,
     pub blocked: Vec<BlockedGate>,
+    /// The same list as `blocked`.
+    #[serde(default)]
+    #[schema(deprecated, required = true)]
+    pub red: Vec<BlockedGate>,
     pub ready: bool,
     /// What it rests on; `execute` takes it. Absent until each of its nodes has reported what it runs.
     pub basis: Option<Digest>,
@@ -249,6 +291,7 @@ impl Preview {
             sha256: release.map(|release| release.sha256),
             archive_sha256: release.and_then(|release| archive_at(&release.url)),
             ready: preview.blocked.is_empty() && refused.is_none() && is_had,
+            red: preview.blocked.clone(),
             blocked: preview.blocked,
             basis: preview.basis,
             refused,

@@ -5,10 +5,15 @@ use axum::http::{HeaderValue, Response, StatusCode, header};
 use serde_json::{Value, json};
 
 use super::call;
+use super::kind::Kind;
 use super::refused;
 use crate::api::problem;
 use crate::control::service::{Unavailable, WriteError};
 use crate::machine::refusal::Refusal;
+
+/// Fields of `details` that are also sent under a deprecated name.
+const DETAIL_ALIASES: [(&str, &str); 1] = [("blocked", "red")];
+const OUTCOME_UNKNOWN: &str = "outcome_unknown";
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct Problem {
@@ -65,6 +70,40 @@ impl Problem {
     }
 }
 
+/// Lists every error code with its HTTP status and the fields of its `details`, for the OpenAPI document.
+pub fn catalog() -> Value {
+    let mut catalog = json!({});
+    let mut add = |code: &str, status: StatusCode, fields: &[&str]| {
+        let aliases = DETAIL_ALIASES
+            .iter()
+            .filter(|(name, _)| fields.contains(name));
+        let details: Vec<_> = fields
+            .iter()
+            .chain(aliases.map(|(_, alias)| alias))
+            .collect();
+        catalog[code] = json!({ "status": status.as_u16(), "details": details });
+    };
+    for kind in Kind::ALL {
+        add(kind.code(), kind.status(), &[]);
+    }
+    for (code, kind, fields) in Refusal::CODES {
+        add(code, refused::status(*kind), fields);
+    }
+    let unavailable = [
+        Unavailable::QuorumLost,
+        Unavailable::NoLeader,
+        Unavailable::ShuttingDown,
+    ];
+    for code in unavailable
+        .map(unavailable_code)
+        .into_iter()
+        .chain([OUTCOME_UNKNOWN])
+    {
+        add(code, StatusCode::SERVICE_UNAVAILABLE, &[]);
+    }
+    catalog
+}
+
 pub const fn unavailable_code(unavailable: Unavailable) -> &'static str {
     match unavailable {
         Unavailable::QuorumLost => "quorum_lost",
@@ -100,6 +139,11 @@ impl From<Refusal> for Problem {
         {
             problem.body.details = fields;
         }
+        for (name, alias) in DETAIL_ALIASES {
+            if let Some(value) = problem.body.details.get(name).cloned() {
+                problem.body.details[alias] = value;
+            }
+        }
         match status {
             StatusCode::SERVICE_UNAVAILABLE
             | StatusCode::TOO_MANY_REQUESTS
@@ -116,7 +160,7 @@ impl From<WriteError> for Problem {
             WriteError::NotWritten(unavailable) => unavailable.into(),
             WriteError::OutcomeUnknown => Self::new(
                 StatusCode::SERVICE_UNAVAILABLE,
-                "outcome_unknown",
+                OUTCOME_UNKNOWN,
                 error.to_string(),
                 "retry with the same Idempotency-Key; it takes effect once at most",
             )

@@ -13,6 +13,8 @@ macro_rules! kinds {
         }
 
         impl Kind {
+            pub const ALL: &[Self] = &[$(Self::$kind,)*];
+
             pub const fn code(self) -> &'static str {
                 match self {
                     $(Self::$kind => $code,)*

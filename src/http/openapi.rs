@@ -17,6 +17,7 @@ use utoipa::openapi::schema::{ComponentsBuilder, Object, ObjectBuilder, Type};
 use utoipa::openapi::security::{HttpAuthScheme, HttpBuilder, SecurityRequirement, SecurityScheme};
 use utoipa::openapi::{InfoBuilder, OpenApi, OpenApiBuilder, Paths, RefOr, Required, Schema};
 
+use super::error;
 use super::route::{BYTES, EVENTS, JSON, Named, Route};
 use super::router::{PREFIX, ROUTES};
 use crate::api::problem::Problem;
@@ -79,11 +80,13 @@ pub fn document() -> OpenApi {
         .version("v1")
         .description(Some("Rolling updates of quorum databases."))
         .build();
-    OpenApiBuilder::new()
+    let mut document = OpenApiBuilder::new()
         .info(info)
         .paths(paths)
         .components(Some(components))
-        .build()
+        .build();
+    document.extensions = Some([("x-error-codes", error::catalog())].into_iter().collect());
+    document
 }
 
 /// By name, with all that they refer to. Two types of one name would hide one another.

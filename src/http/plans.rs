@@ -9,7 +9,7 @@ use super::route::{Tagged, routes};
 use crate::agent::files::off_runtime;
 use crate::api::plan::{Plan, PlanStatus};
 use crate::api::plans::{
-    CreatePlan, Explanation, PlanNodes, Plans, Played, Preview, ShownPlan, Simulated,
+    CreatePlan, ExplainedWait, Explanation, PlanNodes, Plans, Played, Preview, ShownPlan, Simulated,
 };
 use crate::base::ids::{NodeName, PlanId};
 use crate::control::rehearsal::{self, Wrong};
@@ -128,11 +128,13 @@ async fn explain(call: Call) -> Result<Explanation, Problem> {
             waits
         }
     };
+    let run_ms = reading.state.run_ms();
+    let waits = waits.into_iter();
     Ok(Explanation {
         plan: id,
         status: PlanStatus::from(&plan.status),
         detail: plan.detail.clone(),
-        waits,
+        waits: waits.map(|wait| ExplainedWait::new(wait, run_ms)).collect(),
         stale_ms: reading.stale_ms,
     })
 }

@@ -1,12 +1,12 @@
 //! How an update is to go, as its body says it.
 
-use serde_json::Value;
+use serde_json::{Map, Value, json};
 
 use super::call::{Call, duration, malformed_body};
 use super::error::Problem;
 use super::kind::Kind;
 use crate::plans::at_once::{AtOnce, Share};
-use crate::plans::deadlines::Deadlines;
+use crate::plans::deadlines::{Deadlines, InFlight};
 use crate::plans::strategy::Strategy;
 
 pub async fn strategy(call: &Call, mut given: Value) -> Result<Strategy, Problem> {
@@ -19,10 +19,33 @@ pub async fn strategy(call: &Call, mut given: Value) -> Result<Strategy, Problem
         let nodes = call.read().await?.state.nodes.len();
         given["max_unavailable"] = AtOnce::Share(share).of(nodes).into();
     }
+    if let Some(Value::Object(deadlines)) = given.get_mut("deadlines") {
+        translate_drain_then(deadlines)?;
+    }
     if let Ok(defaults) = serde_json::to_value(Strategy::default()) {
         check_durations(&defaults, &given)?;
     }
     serde_json::from_value(given).map_err(|error| malformed_body(&error))
+}
+
+/// Replaces the deprecated `drain_then` with the equivalent `in_flight`.
+///
+/// Responses never contain `drain_then`, because released clients reject unknown fields in a plan's strategy.
+fn translate_drain_then(deadlines: &mut Map<String, Value>) -> Result<(), Problem> {
+    let Some(drain_then) = deadlines.remove("drain_then") else {
+        return Ok(());
+    };
+    let malformed =
+        |why| Kind::MalformedBody.problem(format!("strategy field `drain_then`: {why}"));
+    let in_flight = match drain_then.as_str() {
+        Some("proceed") => InFlight::Drain,
+        Some("fail") => InFlight::Finish,
+        _ => return Err(malformed("expected `proceed` or `fail`")),
+    };
+    match deadlines.insert("in_flight".to_owned(), json!(in_flight)) {
+        Some(_) => Err(malformed("cannot be combined with `in_flight`")),
+        None => Ok(()),
+    }
 }
 
 /// Of a plan that is there: what is not given stays.
