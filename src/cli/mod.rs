@@ -22,6 +22,7 @@ mod admin;
 mod cache;
 mod can_stop;
 mod cluster;
+mod compat;
 mod edit;
 mod hold;
 mod journal;

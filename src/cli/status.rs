@@ -7,8 +7,7 @@ use std::io::IsTerminal as _;
 
 use super::args::Format;
 use super::exit::Exit;
-use super::output;
-use super::{Done, Session};
+use super::{Done, Session, compat, output};
 use crate::api::plan::PlanStatus;
 use crate::api::plans::Explanation;
 use crate::api::summary::{NewestUpdate, Summary, Verdict};
@@ -30,7 +29,8 @@ pub(super) async fn status(session: &Session) -> Done {
             lines.extend(stops(&summary));
             print(&lines);
         }
-        format => output::document(format, &summary),
+        Format::Name => print_names(summary.nodes.iter().map(|node| node.node.as_str())),
+        format => output::document(format, &compat::status(session, &summary).await),
     }
     Ok(Exit::Reached)
 }
@@ -55,21 +55,30 @@ fn stops(summary: &Summary) -> Vec<String> {
 
 /// Of one plan, else of the whole cluster.
 pub(super) async fn explain(session: &Session, named: Option<String>) -> Done {
-    let (lines, whole) = match named {
+    let format = session.globals.output;
+    match named {
         Some(id) => {
             let answer: Explanation = session.client.get(&format!("/plans/{id}/explain")).await?;
-            (explained(&answer), output::value(&answer))
+            match format {
+                Format::Table => print(&explained(&answer)),
+                Format::Name => print_names(answer.waits.iter().map(|wait| wait.code.as_str())),
+                _ => output::document(format, &answer),
+            }
         }
         None => {
             let summary: Summary = session.client.get("/summary").await?;
-            (reasons(&summary), output::value(&summary))
+            match format {
+                Format::Table => print(&reasons(&summary)),
+                Format::Name => print_names(summary.waits.iter().map(|wait| wait.code.as_str())),
+                _ => output::document(format, &compat::explain(session, &summary).await),
+            }
         }
-    };
-    match session.globals.output {
-        Format::Table => print(&lines),
-        format => output::document(format, &whole),
     }
     Ok(Exit::Reached)
+}
+
+fn print_names<'a>(names: impl Iterator<Item = &'a str>) {
+    names.for_each(output::line);
 }
 
 fn print(lines: &[String]) {
