@@ -86,7 +86,7 @@ fn listeners(config: &Config, problems: &mut Vec<Problem>) {
     }
 }
 
-fn timing(config: &Config, problems: &mut Vec<Problem>) {
+pub(super) fn timing(config: &Config, problems: &mut Vec<Problem>) {
     let (heartbeat, min, max) = config.raft.timing();
     if !(heartbeat.0 > 0 && heartbeat.0 * 2 <= min.0 && min < max) {
         problems.push(Problem::new(

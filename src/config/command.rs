@@ -4,6 +4,7 @@ use std::path::Path;
 
 use super::Config;
 use super::check::{check, host_is_local};
+use super::compat::inferred_database_address;
 use super::example::EXAMPLE;
 use super::load::load;
 use crate::cli::say::{self, note};
@@ -58,6 +59,14 @@ fn judged(path: &Path, show: bool, beyond: fn(&Config) -> Vec<String>) -> Exit {
 
 /// Not wrong on one machine, and the most common mistake on several.
 pub fn note_loopback(config: &Config) {
+    if let Some(address) = inferred_database_address(config)
+        && address == config.database.told_address()
+    {
+        note!(
+            "note: other hosts connect to this database at {address}; if it does not listen there, set \
+             database.address_advertised"
+        );
+    }
     let members = config.listen.members_address();
     if host_is_local(&members) {
         note!(

@@ -9,6 +9,7 @@ use serde::Deserialize as _;
 use toml::{Table, Value};
 
 use super::Config;
+use super::compat::fill_defaults;
 use super::given::Given;
 
 /// `AEGIS_UPDATES_LISTEN__API` overrides `api` in `[listen]`.
@@ -65,7 +66,8 @@ pub fn parse(
     variables.sort();
     if variables.is_empty() {
         // Straight from the text, since only so an error knows its line.
-        return toml::from_str(text).map_err(|error| explained(source, &error));
+        let config = toml::from_str(text).map_err(|error| explained(source, &error))?;
+        return Ok(fill_defaults(config));
     }
     let table: Table = toml::from_str(text).map_err(|error| explained(source, &error))?;
     let mut given = Given::from(Value::Table(table));
@@ -74,7 +76,8 @@ pub fn parse(
     }
     let names: Vec<_> = variables.iter().map(|(name, _)| name.as_str()).collect();
     let sources = format!("{source} with {}", names.join(", "));
-    Config::deserialize(given).map_err(|error| explained(&sources, &error))
+    let config = Config::deserialize(given).map_err(|error| explained(&sources, &error))?;
+    Ok(fill_defaults(config))
 }
 
 fn override_key(given: &mut Given, variable: &str, value: &str) -> Result<(), Error> {

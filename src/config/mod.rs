@@ -3,6 +3,7 @@
 
 pub mod check;
 pub mod command;
+mod compat;
 pub mod database;
 pub mod environment;
 pub mod example;
@@ -158,6 +159,10 @@ pub enum LogFormat {
     Text,
     Json,
 }
+
+// Part of the released API. It cannot be derived because the bounds in `checks` are floats, where only `nan` differs
+// from itself.
+impl Eq for Config {}
 
 impl Config {
     /// For showing it to people.

@@ -200,8 +200,14 @@ fn variables_a_variable_is_text_where_text_is_wanted_and_keeps_its_case() {
 #[test]
 fn same_loopback_and_loopback_members_what_others_are_told_must_lead_here() {
     let apart = ("AEGIS_UPDATES_LISTEN__MEMBERS", "192.0.2.1:7461");
+    let inferred = read(EXAMPLE, &[apart]).expect("well-formed");
+    assert_eq!(inferred.database.told_address(), "http://192.0.2.1:9090");
+    let loopback = (
+        "AEGIS_UPDATES_DATABASE__ADDRESS_ADVERTISED",
+        "http://127.0.0.1:9090",
+    );
     assert_eq!(
-        problem_keys(EXAMPLE, &[apart]),
+        problem_keys(EXAMPLE, &[apart, loopback]),
         ["database.address_advertised"]
     );
     let told = (
