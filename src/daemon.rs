@@ -27,3 +27,9 @@ pub use self::form::{Error as FormError, Formed, init, join};
 pub use self::host::{Error as HostError, supervisor_settings};
 pub use self::identity::Identity;
 pub use self::serve::{Options, serve};
+
+// Names from an earlier release.
+#[doc(hidden)]
+pub use self::{
+    data_directory::DataDirectory as Places, host::supervisor_settings as resident_settings,
+};

@@ -1,6 +1,8 @@
 //! The verbs that work on this host's own files and processes: `serve`, `run-database`, `adopt`, `doctor`, `cluster
 //! init`, `cluster join`. What they print, and with which status they end.
 
+mod compat;
+
 use std::fmt::Display;
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
@@ -26,6 +28,8 @@ use crate::config::database::Manager;
 use crate::config::load::load;
 use crate::config::{self, Config, DEFAULT_PATH, LogFormat};
 
+pub use compat::{init, run_database};
+
 /// Carries out any verb.
 pub async fn run(cli: Cli) -> Exit {
     let Cli { globals, verb, .. } = cli;
@@ -36,7 +40,7 @@ pub async fn run(cli: Cli) -> Exit {
             config,
             detach,
             foreground,
-        } => run_database(&config, detach, foreground).await,
+        } => run_supervisor(&config, detach, foreground).await,
         Verb::Adopt { config, port, name } => adopt(Wanted { port, name, config }),
         Verb::Doctor { config } => doctor(&config).await,
         Verb::Cluster(ClusterVerbs::Cluster(ClusterVerb::Init {
@@ -44,7 +48,7 @@ pub async fn run(cli: Cli) -> Exit {
             ca_certificate,
             ca_key,
         })) => match ca_certificate.zip(ca_key).map(own_authority).transpose() {
-            Ok(given) => init(&config, given, &globals),
+            Ok(given) => init_with_ca(&config, given, &globals),
             Err(why) => failed(Exit::Configuration, why),
         },
         Verb::Cluster(ClusterVerbs::Cluster(ClusterVerb::Recover { config })) => {
@@ -150,7 +154,7 @@ async fn doctor(path: &Path) -> Exit {
 }
 
 /// Runs the daemon until a signal.
-async fn serve(args: ServeArgs) -> Exit {
+pub async fn serve(args: ServeArgs) -> Exit {
     let ServeArgs {
         config: path,
         join,
@@ -218,7 +222,7 @@ fn form_alone(config: &Config) -> Result<(), Exit> {
 
 /// The supervisor of this host's database. `detach`: it becomes nobody's child, so that whoever ends the daemon with all
 /// below it does not find it.
-async fn run_database(path: &Path, detach: bool, foreground: bool) -> Exit {
+async fn run_supervisor(path: &Path, detach: bool, foreground: bool) -> Exit {
     if detach {
         let program = std::env::current_exe().map(std::process::Command::new);
         let again = program.and_then(|mut program| {
@@ -305,7 +309,7 @@ fn recover(path: &Path, globals: &Globals) -> Exit {
 }
 
 /// Forms a cluster on this host; the daemon begins it when it starts.
-fn init(path: &Path, given: Option<Authority>, globals: &Globals) -> Exit {
+fn init_with_ca(path: &Path, given: Option<Authority>, globals: &Globals) -> Exit {
     let Some(config) = read_sound(path) else {
         return Exit::Configuration;
     };
@@ -337,7 +341,7 @@ fn init(path: &Path, given: Option<Authority>, globals: &Globals) -> Exit {
 }
 
 /// Makes this host a member; its daemon takes part when it starts.
-async fn join(path: &Path, token_file: &Path, globals: &Globals) -> Exit {
+pub async fn join(path: &Path, token_file: &Path, globals: &Globals) -> Exit {
     let Some(config) = read_sound(path) else {
         return Exit::Configuration;
     };
