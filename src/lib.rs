@@ -112,6 +112,10 @@ pub mod binary {
     pub use crate::agent::binary::{
         apply_binary, backup_current_binary, download_binary, stage_binary, verify_sha256,
     };
+
+    // Callers need these to construct the arguments of the functions above.
+    pub use crate::agent::binary::{Client, Limits, Running, prepare};
+    pub use crate::plans::origins::Origins;
 }
 
 /// Health verification in the first seed's names: the code the agent runs.
