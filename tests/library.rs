@@ -1,5 +1,8 @@
 //! The library's face: the first seed's example compiles word for word and answers as it must.
 
+#[path = "library/public_items/mod.rs"]
+mod public_items;
+
 use std::error::Error;
 
 const SEED: &str = include_str!("library/seed.txt");

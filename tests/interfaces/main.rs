@@ -1,0 +1,87 @@
+//! Checks that the current build keeps every interface of every release. See `docs/interfaces.md`.
+
+mod cli;
+mod config;
+mod deprecated;
+mod host;
+mod manifest;
+mod names;
+mod openapi;
+#[path = "../support/ports.rs"]
+mod ports;
+#[allow(dead_code, reason = "shared with other tests")]
+#[path = "../support/release.rs"]
+mod release;
+mod scenario;
+mod status_words;
+
+use aegis_updates::cli::Cli;
+use clap::CommandFactory as _;
+use serde_json::Value;
+
+use host::Host;
+use manifest::{Manifest, assert_compatible};
+
+#[test]
+fn commands_flags_and_names_are_kept() {
+    assert_compatible(&source_manifests());
+}
+
+#[test]
+fn configuration_keys_are_kept() {
+    assert_compatible(&[("config", config::manifest())]);
+}
+
+#[test]
+fn routes_fields_and_error_codes_are_kept() {
+    assert_compatible(&api_manifests());
+}
+
+#[test]
+fn output_exit_codes_and_metrics_are_kept() {
+    assert_compatible(&scenario::observe());
+}
+
+#[test]
+#[ignore = "writes the manifests of the release named by RELEASE"]
+fn record() {
+    let Ok(commit) = std::env::var("RELEASE") else {
+        return eprintln!("skipped: set RELEASE to the commit to record");
+    };
+    let mut manifests = scenario::observe();
+    manifests.extend(api_manifests());
+    manifests.push(("config", config::manifest()));
+    if std::env::var_os(host::BINARY_VARIABLE).is_none() {
+        manifests.extend(source_manifests());
+    }
+    let directory = manifest::released_directory().join(commit);
+    std::fs::create_dir_all(&directory).unwrap();
+    for (name, manifest) in manifests {
+        if !manifest.is_empty() {
+            std::fs::write(directory.join(format!("{name}.txt")), manifest.to_string()).unwrap();
+        }
+    }
+}
+
+/// Returns the manifests that come from this checkout, not from the binary.
+fn source_manifests() -> [(&'static str, Manifest); 3] {
+    [
+        ("cli", cli::manifest(&Cli::command())),
+        ("facts", names::journal_facts()),
+        ("names", names::literals()),
+    ]
+}
+
+fn api_manifests() -> [(&'static str, Manifest); 2] {
+    let mut host = Host::new("db1");
+    host.start();
+    let document = openapi_document(&host);
+    [
+        ("http", openapi::routes(&document)),
+        ("errors", openapi::error_codes(&document)),
+    ]
+}
+
+fn openapi_document(host: &Host) -> Value {
+    serde_json::from_str(&host.request("GET", "/openapi.json", "").1).unwrap()
+}

@@ -1,0 +1,278 @@
+//! Observes JSON output, exit codes, metrics and notifications while a single node is updated and rolled back.
+//!
+//! The same steps run against every release. A command that a release does not have adds nothing to its manifests.
+
+use std::io::Read as _;
+use std::net::TcpStream;
+use std::process::Command;
+
+use serde_json::Value;
+
+use crate::host::{Host, documents};
+use crate::manifest::Manifest;
+use crate::openapi::elements;
+use crate::status_words;
+
+/// Commands that print an API response. The top-level fields show which one, and `http.txt` has the rest.
+const READ_COMMANDS: [&str; 16] = [
+    "cluster leader",
+    "cluster members",
+    "cluster show",
+    "journal list",
+    "journal verify",
+    "node label",
+    "node list",
+    "node logs db1",
+    "node show db1",
+    "plan list",
+    "scope list",
+    "snapshot list",
+    "token list",
+    "token whoami",
+    "upgrade status",
+    "version",
+];
+
+struct Scenario {
+    host: Host,
+    output: Manifest,
+    exit_codes: Manifest,
+    metrics: Manifest,
+}
+
+pub fn observe() -> Vec<(&'static str, Manifest)> {
+    let mut scenario = Scenario {
+        host: Host::new("db1"),
+        output: Manifest::default(),
+        exit_codes: Manifest::default(),
+        metrics: Manifest::default(),
+    };
+    scenario.without_daemon();
+    let formed = scenario.host.start();
+    add_fields(&mut scenario.output, "cluster init", &formed, 0);
+    scenario.authenticate(formed["token"].as_str().unwrap());
+    let status_words = status_words::observe(&scenario.host);
+    let updated = scenario.update();
+    let release = scenario.host.release("1.2.0");
+    scenario.cancel(&release, &updated);
+    scenario.roll_back(&release);
+    scenario.read_everything(&updated);
+    scenario.join();
+    vec![
+        ("output", scenario.output),
+        ("exit_codes", scenario.exit_codes),
+        ("metrics", scenario.metrics),
+        ("status", status_words),
+    ]
+}
+
+impl Scenario {
+    fn without_daemon(&mut self) {
+        self.exit("--version", "--version");
+        self.exit("--help-all", "--help-all");
+        self.exit("daemon is not running", "node list --timeout 100ms");
+        self.exit("valid configuration", "config check --config config.toml");
+        self.exit(
+            "missing configuration",
+            "config check --config missing.toml",
+        );
+        self.exit("serve without a cluster", "serve --config config.toml");
+        self.exit("malformed value", "status --timeout soon");
+        let mut check = self.host.command("config check --config config.toml");
+        check.env("AEGIS_UPDATES_CLUSTER__MAX_VOTERS", "2");
+        self.exit_of("invalid configuration from the environment", check);
+    }
+
+    fn authenticate(&mut self, token: &str) {
+        let address = self.host.api.address();
+        let context = format!(
+            r#"current = "test"
+            contexts.test = {{ endpoints = ["https://{address}"], token_file = "token", ca_file = "api.pem" }}"#
+        );
+        self.host.write("aegis-updates/cli.toml", &context);
+        self.host.write("token", token);
+        self.exit("context in cli.toml", "token whoami");
+        let mut whoami = self.host.command("token whoami");
+        whoami.env("AEGIS_UPDATES_TOKEN", "wrong");
+        self.exit_of("wrong token in the environment", whoami);
+        std::fs::remove_file(self.host.path("aegis-updates/cli.toml")).unwrap();
+        self.exit(
+            "approver token without a key",
+            "token create --role approver",
+        );
+        self.json("token create", "token create --role viewer", 0);
+    }
+
+    /// Returns the ID of the completed plan.
+    fn update(&mut self) -> String {
+        let release = self.host.release("1.1.0") + " --soak 10ms";
+        self.json("plan preview", &format!("plan preview {release}"), 0);
+        self.exit("not confirmed", &format!("roll {release}"));
+        let id = plan_id(&self.json("plan create", &format!("plan create {release}"), 1));
+        self.json("status", "status", 1);
+        self.json("explain", "explain", 1);
+        self.json("plan explain", &format!("plan explain {id}"), 0);
+        self.exit(
+            "plan completed",
+            &format!("plan execute {id} --watch --timeout 60s"),
+        );
+        id
+    }
+
+    fn cancel(&mut self, release: &str, other_plan: &str) {
+        let hour = (time::OffsetDateTime::now_utc().hour() + 12) % 24;
+        let mut create = self
+            .host
+            .command(&format!("plan create {release} -o json --window"));
+        let created = create.arg(format!("daily {hour:02}:00-{hour:02}:59"));
+        let id = match documents(&created.output().unwrap().stdout).pop() {
+            Some(created) => {
+                let id = plan_id(&created);
+                self.json("plan execute", &format!("plan execute {id}"), 0);
+                self.host.wait_until("the window blocks the plan", || {
+                    let explanation = self.host.json(&format!("plan explain {id}"));
+                    elements(&explanation["waits"]).any(|wait| wait["code"] == "gate_window")
+                });
+                self.scrape();
+                id
+            }
+            // This release has no maintenance windows.
+            None => plan_id(&self.host.json(&format!("plan create {release}"))),
+        };
+        self.json("plan diff", &format!("plan diff {id} {other_plan}"), 1);
+        self.json(
+            "plan cancel",
+            &format!("plan cancel {id} --yes --timeout 60s"),
+            0,
+        );
+        self.exit("plan cancelled", &format!("watch {id} --timeout 60s"));
+    }
+
+    fn roll_back(&mut self, release: &str) {
+        let roll = format!("roll {release} --soak 1h --detach --yes");
+        let id = plan_id(&self.json("roll --detach", &roll, 0));
+        self.host.wait_until("the node is soaking", || {
+            self.host.json(&format!("plan show {id}"))["plan"]["nodes"][0]["step"] == "Soaking"
+        });
+        self.scrape();
+        self.exit("plan still running", &format!("watch {id} --timeout 100ms"));
+        self.json("rollback", &format!("rollback {id} --yes --timeout 60s"), 0);
+        self.exit("plan rolled back", &format!("watch {id} --timeout 60s"));
+        self.scrape();
+    }
+
+    fn read_everything(&mut self, id: &str) {
+        for command in READ_COMMANDS {
+            self.json(command, command, 0);
+        }
+        self.json("status", "status", 1);
+        self.json("status --verbose", "status --verbose", 1);
+        self.json("journal export", "journal export", 0);
+        for command in ["plan show", "plan watch", "watch"] {
+            self.json(command, &format!("{command} {id}"), 0);
+        }
+        self.exit("unknown plan", "plan show p-99");
+        self.exit("noun without list", "journal");
+        for record in elements(&self.host.json("journal list --limit 1000")["records"]) {
+            let key = format!("journal fact {}", record["fact"]["fact"].as_str().unwrap());
+            add_fields(&mut self.output, &key, &record["fact"], 0);
+        }
+        let path = format!("/api/v1/updates/plans/{id}/events");
+        for line in self.host.request("GET", &path, "").1.lines() {
+            let data = line.strip_prefix("data: ").unwrap_or_default();
+            for event in documents(data.as_bytes()) {
+                add_fields(&mut self.output, "server-sent event", &event, 0);
+            }
+        }
+        self.listeners();
+        self.notifications();
+    }
+
+    fn listeners(&mut self) {
+        self.host
+            .wait_until("the node is ready", || self.host.probe("/ready").0 == 200);
+        for path in ["/healthz", "/metrics", "/ready", "/readyz"] {
+            if self.host.probe(path).0 == 200 {
+                self.output.item(&format!("probe listener GET {path}"));
+            }
+        }
+        let mut reply = String::new();
+        let mut stream = TcpStream::connect(self.host.agent_check.socket()).unwrap();
+        stream.read_to_string(&mut reply).unwrap();
+        self.output.item(&format!("agent check {}", reply.trim()));
+    }
+
+    fn notifications(&mut self) {
+        if !self.host.read("config.toml").contains("notify") {
+            return;
+        }
+        let received = || self.host.read("notifications");
+        self.host.wait_until("a notification arrives", || {
+            received().contains("plan_completed")
+        });
+        for message in documents(received().as_bytes()) {
+            add_fields(&mut self.output, "notification", &message, 0);
+        }
+    }
+
+    fn join(&mut self) {
+        self.json("cluster join-token", "cluster join-token", 0);
+        let joined = Host::new("db2").join(&self.host);
+        add_fields(&mut self.output, "cluster join", &joined, 0);
+    }
+
+    fn json(&mut self, key: &str, arguments: &str, depth: usize) -> Value {
+        let document = self.host.json(arguments);
+        add_fields(&mut self.output, key, &document, depth);
+        document
+    }
+
+    fn exit(&mut self, key: &str, arguments: &str) {
+        self.exit_of(key, self.host.command(arguments));
+    }
+
+    fn exit_of(&mut self, key: &str, mut command: Command) {
+        let output = command.output().unwrap();
+        // Clap prints the usage for a command line that this release does not have. A later release may accept it.
+        if !String::from_utf8_lossy(&output.stderr).contains("Usage:") {
+            self.exit_codes.add(key, output.status.code().unwrap());
+        }
+    }
+
+    /// Adds every sample of `/metrics` with the names of its labels.
+    fn scrape(&mut self) {
+        let (_, text) = self.host.probe("/metrics");
+        for sample in text.lines().filter(|line| !line.starts_with('#')) {
+            let (name, rest) = sample.split_once(['{', ' ']).unwrap();
+            let labels = rest.split('"').step_by(2);
+            let labels = labels.filter_map(|label| label.trim_start_matches(',').strip_suffix('='));
+            self.metrics.item(name).extend(labels.map(str::to_owned));
+        }
+    }
+}
+
+fn plan_id(document: &Value) -> String {
+    let id = document["plan"]["id"].as_str();
+    id.expect("the output has `plan.id`").to_owned()
+}
+
+/// Adds the names and types of an object's fields, and those of nested objects down to `depth`.
+fn add_fields(manifest: &mut Manifest, key: &str, value: &Value, depth: usize) {
+    for element in elements(value) {
+        add_fields(manifest, &format!("{key}[]"), element, depth);
+    }
+    for (name, field) in value.as_object().into_iter().flatten() {
+        let kind = match field {
+            Value::Null => "",
+            Value::Bool(_) => "boolean",
+            Value::Number(_) => "number",
+            Value::String(_) => "string",
+            Value::Array(_) => "array",
+            Value::Object(_) => "object",
+        };
+        manifest.add(key, format!("{name}:{kind}"));
+        if depth > 0 {
+            add_fields(manifest, &format!("{key} .{name}"), field, depth - 1);
+        }
+    }
+}

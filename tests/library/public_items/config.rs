@@ -1,0 +1,123 @@
+//! The released items of `config`.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::num::NonZeroUsize;
+
+use aegis_updates::cli::{ConfigVerb, Exit};
+use aegis_updates::config::database::{Adapter, Commands, Endpoint, Http, Manager, RejoinEvidence};
+use aegis_updates::config::load::Error;
+use aegis_updates::config::*;
+
+use super::*;
+
+const _: [&str; 2] = [DEFAULT_PATH, example::EXAMPLE];
+
+fields! {
+    Config {
+        node: Node, cluster: Cluster, listen: Listen, tls: Option<Tls>, raft: Raft, timeouts: Timeouts,
+        database: Database, origins: _, checks: _, hooks: _, notify: _, log: Log,
+    }
+    Node { name: _, zone: Option<String>, joins_watched: bool, data_dir: PathBuf, control_socket: PathBuf }
+    Cluster {
+        name: String, quorum_loss_grace: _, url_allow: Vec<String>, release_source: Option<String>, max_voters: usize,
+    }
+    Listen {
+        api: SocketAddr, members: SocketAddr, probes: SocketAddr, agent_check: SocketAddr,
+        members_advertised: Option<String>, api_advertised: Option<String>, page_names: Vec<String>,
+        insecure_plaintext: bool,
+    }
+    Tls { certificate: PathBuf, key: PathBuf }
+    Raft { profile: Profile, heartbeat: Option<_>, election_min: Option<_>, election_max: Option<_> }
+    Timeouts { read: _, write: _ }
+    Log { filter: String, format: LogFormat }
+    database::Database {
+        adapter: Adapter, address: String, address_advertised: Option<String>, manager: Option<Manager>,
+        unit: Option<String>, pm2_home: Option<PathBuf>, commands: Option<Commands>, node_id: Option<String>,
+        install_path: PathBuf, release_link: Option<PathBuf>, arguments: Vec<String>,
+        environment: BTreeMap<String, String>, environment_file: Option<PathBuf>, working_dir: Option<PathBuf>,
+        data_dir: Option<PathBuf>, user: Option<String>, open_files: Option<u64>, log: PathBuf,
+        credentials_file: Option<PathBuf>, ca_file: Option<PathBuf>, tls_name: Option<String>, timeout: _,
+        rejoin_evidence: RejoinEvidence, http: Option<Http>,
+    }
+    Commands { start: Vec<String>, status: Vec<String> }
+    Http {
+        health: Endpoint, version_pointer: String, drain: Option<Endpoint>, undrain: Option<Endpoint>,
+        flush: Option<Endpoint>, safe_to_stop: Option<Endpoint>, delegate: Option<Endpoint>, backup: Option<Endpoint>,
+        probe_arguments: Vec<String>,
+    }
+    Endpoint { url: String, method: String, statuses: Vec<u16> }
+    check::Problem { key: &'static str, why: String }
+    environment::Problem { line: usize, why: String }
+}
+variants! {
+    Profile { Lan, Wan }
+    LogFormat { Auto, Text, Json }
+    Adapter { Aegis, Http }
+    Manager { Own, Systemd, Pm2, Command }
+    RejoinEvidence { Peers, Own }
+    Error {
+        Unreadable { path, why }, Malformed { source, why }, UnknownKey { source, key, nearest },
+        NotATable { variable, key },
+    }
+}
+traits! {
+    [Debug + Clone + Eq + Serialize + DeserializeOwned] for Config, Node, Tls, Database, Commands, Http, Endpoint;
+    [Debug + Clone + Eq + Serialize + DeserializeOwned + Default] for Cluster, Listen, Raft, Timeouts, Log;
+    [Debug + Copy + Eq + Serialize + DeserializeOwned] for Manager;
+    [Debug + Copy + Eq + Serialize + DeserializeOwned + Default] for Profile, LogFormat, Adapter, RejoinEvidence;
+    [Debug + Clone + Eq + Display] for Problem;
+    [Debug + Clone + Eq] for environment::Problem;
+    [StdError + Clone + Eq] for Error;
+}
+
+fn functions(path: &Path) {
+    let _: Result<Config, Error> = load::load(path, std::env::vars());
+    let _: Result<Config, Error> = load::parse("text", "source", std::env::vars());
+    let _: fn(&Config) -> Vec<Problem> = check::check;
+    let _: fn(&str) -> bool = check::host_is_local;
+    let _: fn(&ConfigVerb, fn(&Config) -> Vec<String>) -> Exit = command::run;
+    let _: fn(&Config) = command::note_loopback;
+    let _: fn(&str) -> Result<Vec<(String, String)>, environment::Problem> = environment::parse;
+    let _: fn(&[String], &[&str]) -> Option<String> = database::argument;
+    let _: fn(&mut Config) = Config::hide_secrets;
+    let _: fn(&Raft) -> (_, _, _) = Raft::timing;
+    let _: fn(&Listen) -> String = Listen::members_address;
+    let _: fn(&Listen, bool) -> String = Listen::api_address;
+    let _: fn(&Database) -> &str = Database::told_address;
+    let _: fn(&Database) -> _ = Database::install;
+    let _: fn(&Database) -> Option<PathBuf> = Database::data;
+    let _: fn(&Database) -> PathBuf = Database::works_in;
+    let _: fn(&mut Database) = Database::hide_secrets;
+}
+
+/// The types of these sections have no released path, but their fields are reachable.
+fn sections(config: &Config) {
+    let Config {
+        origins,
+        checks,
+        hooks,
+        notify,
+        ..
+    } = config;
+    let _: &Option<String> = &origins.proxy;
+    let _: [&Option<PathBuf>; 3] = [&origins.ca_file, &origins.headers_file, &origins.rebuilt];
+    let _: [&Vec<PathBuf>; 2] = [&origins.builders, &origins.tee_verifiers];
+    let _: [Option<NonZeroUsize>; 2] = [origins.builders_needed, origins.releases_kept];
+    let _: (bool, Option<bool>, Option<_>) =
+        (origins.allow_unsigned, origins.shares, origins.look_every);
+    let _: [&Option<PathBuf>; 2] = [&notify.url_file, &notify.secret_file];
+    let _: [&Vec<String>; 4] = [
+        &hooks.after_drain,
+        &hooks.after_undrain,
+        &hooks.restore,
+        &notify.command,
+    ];
+    for hook in hooks.named.values() {
+        let _: [&Vec<String>; 2] = [&hook.before, &hook.after];
+    }
+    for check in checks.values() {
+        let _: [&Option<String>; 2] = [&check.prometheus, &check.query];
+        let _: (Option<f64>, Option<f64>, &Vec<String>) = (check.most, check.least, &check.command);
+    }
+}

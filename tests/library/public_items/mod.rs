@@ -1,0 +1,54 @@
+//! Names every released public item of the library, so that removing or changing one is a compile error.
+//!
+//! Nothing here runs. Use only released paths: the `testing` feature also exposes internal modules, which are not
+//! released. A type that has no released path is written as `_`. Keep the old name here when an item is renamed.
+
+#![allow(dead_code, deprecated, unused_imports, clippy::type_complexity)]
+
+use std::error::Error as StdError;
+use std::fmt::{Debug, Display};
+use std::hash::Hash;
+use std::path::{Path, PathBuf};
+use std::str::FromStr;
+use std::time::Duration;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+/// Requires public fields of the given types.
+macro_rules! fields {
+    ($($name:ty { $($field:ident: $type:ty),* $(,)? })*) => {
+        $(const _: fn($name) = |value| { $(let _: &$type = &value.$field;)* };)*
+    };
+}
+
+/// Requires enum variants, with the given fields.
+macro_rules! variants {
+    ($($name:ident { $($variant:ident $({ $($field:tt),* })?),* $(,)? })*) => {
+        $(const _: fn($name) = |value| {
+            $(let _ = matches!(&value, $name::$variant { $($($field: _,)*)? .. });)*
+        };)*
+    };
+}
+
+/// Requires each type to implement the traits.
+macro_rules! traits {
+    ($([$($bound:tt)*] for $($name:ty),*;)*) => {
+        $(const _: fn() = || {
+            fn require<T: Send + Sync + $($bound)*>() {}
+            $(require::<$name>();)*
+        };)*
+    };
+}
+
+/// Returns a value of whichever type the callee expects.
+fn any<T>() -> T {
+    unreachable!("this file is only compiled")
+}
+
+mod binary;
+mod cli;
+mod config;
+mod daemon;
+mod maintenance;
+mod orchestrator;

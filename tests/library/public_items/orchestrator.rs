@@ -1,0 +1,50 @@
+//! The released items of `orchestrator`, `rollback` and `version`.
+
+use aegis_updates::maintenance::Hash32;
+use aegis_updates::orchestrator::*;
+use aegis_updates::rollback::{restore_backup, rollback_node, rollback_nodes};
+use aegis_updates::version::{ClusterVersionInfo, NodeVersion, VERSION};
+
+use super::*;
+
+const _: [&str; 2] = [CONTROL_SOCKET_VARIABLE, VERSION];
+
+fields! {
+    ClusterNode { node_id: String, name: String, address: String, is_leader: bool }
+    UpdatePlan {
+        id: String, version: String, binary_url: String, sha256: String, status: UpdateStatus,
+        node_statuses: Vec<(String, String)>,
+    }
+    Error { code: String, detail: String }
+    NodeVersion {
+        node_id: String, name: String, version: Option<String>, binary_sha256: Option<String>, reachable: bool,
+    }
+    ClusterVersionInfo { nodes: Vec<NodeVersion>, agree: bool }
+}
+variants! {
+    UpdateStatus { Pending, InProgress, Paused, RollingBack, Completed, Failed, RolledBack, Cancelled }
+}
+traits! {
+    [Debug + Clone] for UpdateOrchestrator;
+    [Debug + Clone + PartialEq] for UpdatePlan;
+    [Debug + Clone + Eq] for ClusterNode;
+    [Debug + Copy + Eq + Serialize + DeserializeOwned] for UpdateStatus;
+    [StdError + Clone + Eq] for Error;
+    [Debug + Clone + Eq + Serialize + DeserializeOwned] for NodeVersion, ClusterVersionInfo;
+}
+
+async fn functions(
+    path: &Path,
+    digest: &Hash32,
+    node: ClusterNode,
+) -> Result<(), Box<dyn StdError>> {
+    let orchestrator: UpdateOrchestrator = UpdateOrchestrator::new("binary", path);
+    let _: Result<UpdatePlan, Error> =
+        orchestrator.create_plan("version", "url", "sha256", vec![node.clone()]);
+    let _: Result<(), Error> = orchestrator.execute_plan("id").await;
+    let _: Result<UpdatePlan, Error> = orchestrator.get_plan("id");
+    let _: Result<(), Error> = rollback_node(&orchestrator, "id", &node).await;
+    let _: Result<(), Error> = rollback_nodes(&orchestrator, "id", &[node]).await;
+    restore_backup(path, path, digest).await?;
+    Ok(())
+}
