@@ -2,7 +2,7 @@
 //! them. No client notices, and the journal and the messages say afterwards what happened.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use aegis_updates::base::duration::Millis;
@@ -22,7 +22,6 @@ use crate::signed::{summary, trusts, versions};
 use crate::stage::{self, HASTE, PATIENCE, kill, typed};
 use crate::support::release::reference_node;
 use crate::support::wait::{wait_for, wait_until};
-use crate::two_builds::build;
 use crate::workshop::Workshop;
 
 /// Well within the grace of a drain.
@@ -57,7 +56,6 @@ const MESSAGES: [&str; 15] = [
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a week takes five minutes, and needs HAProxy and Prometheus: cargo xtask nets week"]
 async fn a_week_costs_no_request() {
-    let next = build::next();
     let mut cluster = stage::cluster().await;
     let prometheus = Prometheus::start(&cluster).expect("Prometheus is installed");
     failed_orders(&cluster, 0);
@@ -87,7 +85,7 @@ async fn a_week_costs_no_request() {
     a_canary_fails_and_another_passes(&cluster).await;
     a_bad_release_at_night(&cluster).await;
     new_arguments(&cluster).await;
-    the_updater_goes_up_and_down(&mut cluster, next).await;
+    daemons_restart_host_by_host(&mut cluster).await;
     a_window_opens(&cluster).await;
 
     let log = load.finish().await;
@@ -221,31 +219,15 @@ async fn new_arguments(cluster: &Cluster) {
     }
 }
 
-/// As a package does it, host by host: to the build of the next cluster version, and back again.
-async fn the_updater_goes_up_and_down(cluster: &mut Cluster, next: PathBuf) {
+/// Restarts the daemons as a package upgrade does. `two_builds` covers a change of build.
+async fn daemons_restart_host_by_host(cluster: &mut Cluster) {
     let databases = |cluster: &Cluster| NAMES.map(|name| database(cluster, name).unwrap().0);
     let before = databases(cluster);
-    let old = cluster.tools.updater.clone();
-    for (program, version) in [(next, 2), (old, 1)] {
-        cluster.tools.updater = program;
-        for name in NAMES {
-            says(cluster, DONE, &["cluster", "can-stop", name, "--wait"]).await;
-            cluster.host_mut(name).unwrap().stop().await.unwrap();
-            cluster.start_daemon(name).unwrap();
-            cluster.answers(name).await.unwrap();
-        }
-        wait_for(
-            PATIENCE,
-            "every member says which build it is",
-            async || {
-                let seen = cluster.api.get("/cluster/members", PATIENCE).await.ok()?;
-                let mut members = seen["members"].as_array()?.iter();
-                members
-                    .all(|member| member["supports"]["newest"] == version)
-                    .then_some(())
-            },
-        )
-        .await;
+    for name in NAMES {
+        says(cluster, DONE, &["cluster", "can-stop", name, "--wait"]).await;
+        cluster.host_mut(name).unwrap().stop().await.unwrap();
+        cluster.start_daemon(name).unwrap();
+        cluster.answers(name).await.unwrap();
     }
     assert_eq!(databases(cluster), before);
 }

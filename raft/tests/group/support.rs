@@ -68,7 +68,7 @@ impl Application for Register {
             return Applied {
                 reply: Vec::new(),
                 rows: vec![newest],
-                journal_from: None,
+                ..Applied::default()
             };
         };
         let (key, value) = payload.split_at(payload.iter().position(|byte| *byte == b'=').unwrap());
@@ -90,7 +90,7 @@ impl Application for Register {
         Applied {
             reply: before,
             rows: vec![state, fact, newest],
-            journal_from: None,
+            ..Applied::default()
         }
     }
 

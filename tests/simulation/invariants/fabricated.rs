@@ -112,6 +112,7 @@ fn record(fact: Fact) -> Record {
         actor: String::new(),
         reason: None,
         fact,
+        stored_fact: None,
         chain: Digest::of(b""),
     }
 }

@@ -43,6 +43,7 @@ impl Application for Mirror {
             reply: Vec::new(),
             rows: vec![row(Column::Application, payload.to_vec()), journal],
             journal_from: (payload == PRUNING).then(|| (entry.index - 2).to_be_bytes().to_vec()),
+            journal_truncate: None,
         }
     }
 
