@@ -58,9 +58,12 @@ async fn upgrading_host_by_host_also_converges() {
         cluster.start(node);
         if upgraded == 0 {
             cluster.get(node, "/cluster?consistency=local").await;
+            // The old majority still commits writes from the old CLI.
+            cluster.program = released_build();
             cluster
                 .run(order[2], "token create --role viewer --id between")
                 .await;
+            cluster.program = CURRENT_BUILD.into();
         } else {
             cluster.get(node, "/cluster").await;
         }
