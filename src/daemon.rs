@@ -5,6 +5,7 @@ mod chance;
 pub mod command;
 mod consensus;
 mod data_directory;
+mod data_helper;
 mod doctor;
 mod error;
 mod faces;

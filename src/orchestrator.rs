@@ -24,6 +24,8 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Debug, Clone)]
 pub struct UpdateOrchestrator {
     socket: PathBuf,
+    accept_loss: Vec<String>,
+    skip_rehearsal: bool,
 }
 
 /// A node as the caller knows it. `node_id` is the node's name in the cluster.
@@ -62,7 +64,23 @@ impl UpdateOrchestrator {
     pub fn new(_binary: impl Into<PathBuf>, _data_dir: impl Into<PathBuf>) -> Self {
         Self {
             socket: control_socket(),
+            accept_loss: Vec::new(),
+            skip_rehearsal: false,
         }
+    }
+
+    /// Lets plans and rollbacks proceed even if data in this model, such as `"vault"`, would be lost.
+    #[must_use]
+    pub fn accept_loss(mut self, model: impl Into<String>) -> Self {
+        self.accept_loss.push(model.into());
+        self
+    }
+
+    /// Lets plans and rollbacks proceed without first trying the binary on a copy of the data.
+    #[must_use]
+    pub const fn skip_rehearsal(mut self) -> Self {
+        self.skip_rehearsal = true;
+        self
     }
 
     /// Creates a Pending plan. Malformed input is refused before the daemon is asked.
@@ -89,6 +107,8 @@ impl UpdateOrchestrator {
             binary_url: Some(binary_url.to_owned()),
             sha256: Some(sha256.to_owned()),
             nodes: Some(names),
+            accept_loss: self.accept_loss.clone(),
+            skip_rehearsal: self.skip_rehearsal,
             ..CreatePlan::of(Kind::Update)
         };
         let answer: PlanWritten =
@@ -116,6 +136,8 @@ impl UpdateOrchestrator {
         let names = nodes.iter().map(|node| node.node_id.clone());
         let body = RollBack {
             nodes: Some(names.collect()),
+            accept_loss: self.accept_loss.clone(),
+            skip_rehearsal: self.skip_rehearsal,
         };
         let client = self.client()?;
         let path = format!("/plans/{id}/rollback");

@@ -28,6 +28,8 @@ mod corrected;
 mod cutover;
 #[path = "daemons/data.rs"]
 mod data;
+#[path = "daemons/data_loss.rs"]
+mod data_loss;
 #[path = "daemons/endurance.rs"]
 mod endurance;
 #[path = "daemons/guarded.rs"]
@@ -38,6 +40,8 @@ mod hard_fork;
 mod in_hand;
 #[path = "daemons/packed.rs"]
 mod packed;
+#[path = "daemons/real_aegis/mod.rs"]
+mod real_aegis;
 
 #[path = "daemons/checked.rs"]
 mod checked;

@@ -51,6 +51,12 @@ pub enum Fault {
     },
     /// Rewrites the data so that a release without this fault refuses to open it.
     ChangesFormat,
+    /// Deletes the first document at every start.
+    LosesDocuments,
+    /// Rewrites the documents in a form that other releases skip without an error.
+    CompressesDocuments,
+    /// `/health` passes while the routes that count data return 503.
+    DataRoutesFail,
 }
 
 impl Fault {
@@ -58,7 +64,11 @@ impl Fault {
     pub fn acts_only_at_start(&self) -> bool {
         matches!(
             self,
-            Self::CrashAtStart | Self::HangAtStart | Self::ChangesFormat
+            Self::CrashAtStart
+                | Self::HangAtStart
+                | Self::ChangesFormat
+                | Self::LosesDocuments
+                | Self::CompressesDocuments
         )
     }
 
@@ -113,6 +123,9 @@ impl FromStr for Fault {
             "never-healthy" => Self::NeverHealthy,
             "garbage-health" => Self::GarbageHealth,
             "lying-health" => Self::LyingHealth,
+            "loses-documents" => Self::LosesDocuments,
+            "compresses-documents" => Self::CompressesDocuments,
+            "data-routes-fail" => Self::DataRoutesFail,
             "changes-format" => Self::ChangesFormat,
             _ => return Err(format!("`{kind}` is not a fault; see --help for the list")),
         };
@@ -137,6 +150,9 @@ impl fmt::Display for Fault {
             Self::Flapping { period_ms } => write!(f, "flapping={period_ms}"),
             Self::LyingHealth => f.write_str("lying-health"),
             Self::SlowHealth { ms } => write!(f, "slow-health={ms}"),
+            Self::LosesDocuments => f.write_str("loses-documents"),
+            Self::CompressesDocuments => f.write_str("compresses-documents"),
+            Self::DataRoutesFail => f.write_str("data-routes-fail"),
             Self::ChangesFormat => f.write_str("changes-format"),
         }
     }

@@ -8,6 +8,7 @@ mod cluster;
 mod fault;
 mod health;
 mod kv;
+mod models;
 mod node;
 mod options;
 mod peers;

@@ -1,5 +1,6 @@
 //! What the request handlers share: the parts of one running node. No behaviour.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use crate::auth::Auth;
@@ -17,6 +18,7 @@ pub struct Node {
     pub store: Arc<Store>,
     pub sessions: Arc<Sessions>,
     pub auth: Arc<Auth>,
+    pub data_dir: PathBuf,
     /// How often a node was started on this data directory, this start included.
     pub start: u64,
 }

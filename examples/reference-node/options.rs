@@ -12,7 +12,8 @@ use crate::peers::Rhythm;
 /// Version and fault come from a trailer that `mint` appends to a copy of this executable. Faults:
 /// none, crash-at-start, hang-at-start, exit-after=MS, unhealthy-after=MS, wrong-version=VERSION,
 /// ignore-term, keep-port=MS, slow-stop=MS, never-healthy, garbage-health, flapping=MS, lying-health,
-/// slow-health=MS, changes-format. POST /fault {"fault": "…"} changes those of a running node.
+/// slow-health=MS, changes-format, loses-documents, compresses-documents, data-routes-fail.
+/// POST /fault {"fault": "…"} changes those of a running node.
 ///
 /// Environment: REFERENCE_FAULT (instead of the trailer's), REFERENCE_JOIN_MS (2000),
 /// REFERENCE_HEARTBEAT_MS (5000), REFERENCE_USERNAME and REFERENCE_PASSWORD (login is needed when both

@@ -5,12 +5,18 @@ use axum::middleware::from_fn_with_state;
 use axum::routing::{get, post};
 
 use crate::node::Node;
-use crate::{auth, cluster, health, kv, sessions};
+use crate::{auth, cluster, health, kv, models, sessions};
 
 pub fn router(node: Node) -> Router {
     let behind_login = Router::new()
         .route("/api/v1/kv/keys", get(kv::list).post(kv::set))
         .route("/api/v1/kv/keys/{key}", get(kv::get).delete(kv::delete))
+        .route("/api/v1/documents/collections", get(models::collections))
+        .route(
+            "/api/v1/documents/collections/items/documents",
+            get(models::list),
+        )
+        .route("/api/v1/admin/database", get(models::totals))
         .route("/api/v1/cluster/info", get(cluster::info))
         .route("/api/v1/cluster/peers", get(cluster::peers))
         .route("/api/v1/cluster/join", post(cluster::join))

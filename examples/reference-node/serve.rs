@@ -60,6 +60,7 @@ pub async fn run(release: Release, options: Serve, environment: Environment) -> 
         .local_addr()
         .map_err(|source| format!("cannot read the bound address: {source}"))?;
     let store = Arc::new(Store::open(&options.data_dir, format)?);
+    crate::models::open(&options.data_dir, &fault)?;
     let sessions = Arc::new(Sessions::new(&options.data_dir));
     let own = Own {
         id: options.node_id,
@@ -81,6 +82,7 @@ pub async fn run(release: Release, options: Serve, environment: Environment) -> 
         store: Arc::clone(&store),
         sessions,
         auth: Arc::new(Auth::new(environment.user)),
+        data_dir: options.data_dir,
         start,
     };
     let faults = Arc::clone(&node.faults);

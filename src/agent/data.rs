@@ -15,6 +15,8 @@ use super::machine::DataCopy;
 use crate::base::digest::Digest;
 
 const OWN: &str = ".aegis-updates";
+/// The copies that the data checks keep. They are not part of the data either.
+pub const COPIES: &str = ".aegis-updates-copies";
 /// Not whole yet.
 const COPYING: &str = "copying";
 /// What a newer program wrote. Until the next copy somebody can look there for what is missing.
@@ -164,9 +166,13 @@ impl Data {
     /// Without our own.
     fn entries(&self) -> Result<Vec<PathBuf>, Error> {
         let mut entries = entries(&self.directory)?;
-        entries.retain(|entry| entry.file_name() != Some(OWN.as_ref()));
+        entries.retain(|entry| !is_ours(entry));
         Ok(entries)
     }
+}
+
+fn is_ours(entry: &Path) -> bool {
+    entry.ends_with(OWN) || entry.ends_with(COPIES)
 }
 
 fn move_into(entry: &Path, directory: &Path) -> Result<(), Error> {
@@ -188,7 +194,7 @@ fn size(directory: &Path) -> Result<u64, Error> {
     use std::os::unix::fs::MetadataExt as _;
     let mut sum: u64 = 0;
     for entry in entries(directory)? {
-        if entry.file_name() == Some(OWN.as_ref()) {
+        if is_ours(&entry) {
             continue;
         }
         let of = fs::symlink_metadata(&entry).map_err(at("look at", &entry))?;
@@ -201,7 +207,7 @@ fn size(directory: &Path) -> Result<u64, Error> {
 }
 
 /// A copy takes neither room nor time on some file systems.
-fn shares_blocks(directory: &Path) -> bool {
+pub fn shares_blocks(directory: &Path) -> bool {
     let made = || tempfile::tempfile_in(directory);
     let (Ok(mut from), Ok(to)) = (made(), made()) else {
         return false;

@@ -35,6 +35,7 @@ use super::link::Link;
 use super::lock::ExecutorLock;
 use super::machine::{Effect, Failure, FailureKind, Gave, HealthProbe, Ledger};
 use super::process::{self as manager, ProcessManager};
+use super::protection::Protector;
 use super::readiness::Switch;
 use super::trust::Keyring;
 use crate::base::digest::Digest;
@@ -50,6 +51,7 @@ pub struct Executor {
     link: Arc<dyn Link>,
     places: Places,
     local: Arc<Local>,
+    protector: Option<Protector>,
     /// Held as long as this daemon acts; children inherit it.
     lock: ExecutorLock,
     digests: Arc<Digests>,
@@ -95,6 +97,7 @@ impl Executor {
             link,
             places,
             local: Local::silent(),
+            protector: None,
             lock,
             digests: Arc::default(),
             verified: Arc::default(),
@@ -107,6 +110,14 @@ impl Executor {
     /// With what this host's own file has to say to a plan.
     pub fn heeding(self, local: Arc<Local>) -> Self {
         Self { local, ..self }
+    }
+
+    /// Enables the data checks.
+    pub fn protected_by(self, protector: Protector) -> Self {
+        Self {
+            protector: Some(protector),
+            ..self
+        }
     }
 
     /// What a plan will ask of this host beside the swap.
@@ -184,6 +195,7 @@ impl Executor {
                 }
                 self.start(digest, *with, *timeout).await
             }
+            Effect::Data(effect) => self.run_data_effect(effect, unwanted).await,
             Effect::AskPeers { timeout } => self.ask_peers(*timeout).await,
             Effect::Check { hooks, timeout } => self.check(hooks, *timeout).await,
         }
@@ -232,6 +244,9 @@ impl HostEffects for Executor {
             self.pin().await;
             self.fetch_ahead();
             self.local.tell_again();
+            if let Some(protector) = &self.protector {
+                protector.tend().await;
+            }
             self.process.tend().await
         })
     }

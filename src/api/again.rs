@@ -11,6 +11,7 @@ use crate::plans::strategy::Strategy;
 impl CreatePlan {
     /// An update as it was asked for. Nodes that run its release by now are left alone.
     pub fn again(plan: Plan) -> Self {
+        let data = plan.data_policy.clone().unwrap_or_default();
         Self {
             nodes: asked_nodes(&plan),
             version: plan.version,
@@ -18,6 +19,8 @@ impl CreatePlan {
             binary_url: plan.binary_url.filter(|url| !url.contains('?')),
             sha256: plan.sha256.map(|sha256| sha256.to_string()),
             back_up_data: plan.back_up_data,
+            accept_loss: data.accept_loss.into_iter().collect(),
+            skip_rehearsal: data.skip_rehearsal,
             irreversible: plan.point_of_no_return.is_some(),
             strategy: Some(given(&plan.strategy)),
             ..Self::of(Kind::Update)

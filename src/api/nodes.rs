@@ -74,6 +74,12 @@ pub struct Versions {
     pub updater_version: String,
     /// The node that answers.
     pub node: NodeName,
+    /// The database version on the node that answers, as in Aegis's built-in updater.
+    pub version: Option<String>,
+    /// The same as `node`.
+    pub node_id: Option<NodeName>,
+    /// The same as `node`.
+    pub node_name: Option<NodeName>,
     pub nodes: Vec<NodeVersion>,
     pub agree: bool,
     pub stale_ms: Option<u64>,

@@ -14,6 +14,7 @@ use crate::machine::approvals;
 use crate::machine::commands::roll_back_plan;
 use crate::machine::state::State;
 use crate::plans::cost::Cost;
+use crate::plans::data_policy::DataPolicy;
 use crate::plans::plan;
 use crate::plans::progress::{self, Progress, Step};
 use crate::plans::spec::{Binary, Kind};
@@ -55,6 +56,10 @@ pub struct Plan {
     /// Each node's data are copied before its release starts.
     #[serde(default)]
     pub back_up_data: bool,
+    /// The losses that the plan accepts. Null if it accepts none and has not started, or runs without data checks.
+    pub data_policy: Option<DataPolicy>,
+    /// The losses that an operator accepted when rolling the plan back while it was live.
+    pub rollback_data_policy: Option<DataPolicy>,
     /// Null: there is none.
     pub point_of_no_return: Option<NoReturn>,
     /// The identity epoch in which it must begin.
@@ -90,6 +95,9 @@ pub struct PlanNode {
     pub healthy: Option<bool>,
     pub target: Option<Binary>,
     pub rollback_target: Option<Binary>,
+    /// What the data checks found.
+    #[serde(default)]
+    pub data_notes: Vec<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -178,10 +186,7 @@ impl Plan {
             sha256: release.map(|release| release.sha256),
             created_at: rfc3339(plan.created_wall_ms),
             status: PlanStatus::from(&plan.status),
-            node_statuses: nodes
-                .iter()
-                .map(|node| (node.node.clone(), node.status))
-                .collect(),
+            node_statuses: node_statuses(plan, state, &nodes),
             kind: plan.kind,
             nodes,
             asked_nodes: plan.asked_nodes.clone(),
@@ -198,6 +203,8 @@ impl Plan {
             quorum_lost,
             cancelling: plan.cancelling,
             back_up_data: plan.backs_up_data(),
+            data_policy: plan.data.clone(),
+            rollback_data_policy: plan.rollback_data.clone(),
             point_of_no_return: NoReturn::of(plan),
             epoch_fence: plan.epoch_fence,
             snapshot: plan.snapshot,
@@ -264,8 +271,29 @@ impl PlanNode {
             healthy: node.map(|node| node.database.healthy),
             target: plan.target_of(name),
             rollback_target: progress.rollback_target.clone(),
+            data_notes: progress.data_notes.clone(),
         }
     }
+}
+
+/// A pending plan has no progress yet, and lists the nodes that it would update.
+fn node_statuses(
+    plan: &plan::Plan,
+    state: &State,
+    nodes: &[PlanNode],
+) -> BTreeMap<NodeName, NodeStatus> {
+    if plan.status != plan::Status::Pending {
+        return nodes
+            .iter()
+            .map(|node| (node.node.clone(), node.status))
+            .collect();
+    }
+    let all = || state.nodes.keys().cloned().collect();
+    let names = plan.asked_nodes.clone().unwrap_or_else(all);
+    names
+        .into_iter()
+        .map(|name| (name, NodeStatus::Pending))
+        .collect()
 }
 
 /// How many approvals a plan needs that waits, and whose in particular.

@@ -63,6 +63,15 @@ pub struct CreatePlan {
     /// What is left out has its default. Checked apart, so that each malformed value has its own code.
     #[schema(value_type = Option<Strategy>)]
     pub strategy: Option<Value>,
+    /// Data models in which a loss does not stop the plan, such as `vault`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub accept_loss: Vec<String>,
+    /// Do not try the binary on a copy of the data first.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub skip_rehearsal: bool,
+    /// End the plan after the rehearsal. It is then `Cancelled`, or `Failed` if data would be lost.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub rehearse_only: bool,
 }
 
 const fn update() -> Kind {
@@ -136,6 +145,12 @@ pub struct RollBack {
     /// Of a final plan; absent: all its nodes.
     #[schema(value_type = Option<Vec<NodeName>>)]
     pub nodes: Option<Vec<String>>,
+    /// Data models in which a loss does not stop the plan, such as `vault`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub accept_loss: Vec<String>,
+    /// Do not try the binary on a copy of the data first.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub skip_rehearsal: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -256,6 +271,9 @@ impl CreatePlan {
             archive_sha256: None,
             back_up_data: false,
             irreversible: false,
+            accept_loss: Vec::new(),
+            skip_rehearsal: false,
+            rehearse_only: false,
             nodes: None,
             scope: None,
             labels: Vec::new(),

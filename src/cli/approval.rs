@@ -64,11 +64,20 @@ pub async fn approve(session: &Session, id: &str, key: &Path) -> Done {
     if plan.point_of_no_return.is_some() {
         note!("  irreversible: once the first node restarts, there is no way back");
     }
+    for line in plan.data_policy.iter().flat_map(|policy| policy.lines()) {
+        note!("  data checks: {line}");
+    }
     if !plan.approved_by.is_empty() {
         note!("  approved by {}", plan.approved_by.join(" and "));
     }
     confirm::agree(session, "Approve it?")?;
-    let message = statement(&cluster, plan.id, plan.revision, &release);
+    let message = statement(
+        &cluster,
+        plan.id,
+        plan.revision,
+        &release,
+        plan.data_policy.as_ref(),
+    );
     let signature = keys::signature(key, message.as_bytes());
     let body = Approve {
         revision: plan.revision,

@@ -181,6 +181,17 @@ pub enum Verb {
         #[arg(long, conflicts_with = "detach")]
         foreground: bool,
     },
+    /// Run one privileged job of the data checks. Started by the daemon
+    #[command(hide = true)]
+    DataHelper {
+        #[arg(long, default_value = DEFAULT_CONFIG)]
+        config: PathBuf,
+        /// The file that describes the job
+        job: PathBuf,
+        /// Set inside the rehearsal's namespaces
+        #[arg(long)]
+        isolated: bool,
+    },
     /// Completions for a shell, to stdout
     Completions { shell: clap_complete::Shell },
 }

@@ -9,6 +9,7 @@ pub mod exit;
 
 mod chosen;
 mod confirm;
+mod data_policy;
 mod drain;
 mod endpoint;
 mod exported;
@@ -102,6 +103,7 @@ async fn dispatch(session: &Session, verb: Verb) -> Done {
         | Verb::Config(_)
         | Verb::Serve(_)
         | Verb::RunDatabase { .. }
+        | Verb::DataHelper { .. }
         | Verb::Completions { .. } => {
             Err(Failure::usage("this verb does not speak with a cluster"))
         }

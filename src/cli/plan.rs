@@ -6,6 +6,7 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 
 use super::args::Format;
+use super::data_policy::{self, DataArgs};
 use super::edit::{self, EditArgs};
 use super::exit::{Exit, Failure};
 use super::output::{self, Column, columns};
@@ -43,6 +44,9 @@ pub enum PlanVerb {
         /// Also play it against the cluster as it is, with one thing going wrong each time, and say how it ends
         #[arg(long)]
         simulate: bool,
+        /// Also try the release on a copy of each node's data. This runs as a plan that restarts no node
+        #[arg(long, conflicts_with_all = ["simulate", "skip_rehearsal"])]
+        rehearse: bool,
     },
     /// Plans, newest first
     List {
@@ -168,9 +172,14 @@ pub async fn run(session: &Session, Verbs::Plan(verb): Verbs) -> Done {
             print_written(session, &answer);
             Ok(Exit::Reached)
         }
-        PlanVerb::Preview { release, simulate } => {
-            preview(session, &release.asked(session).await?, simulate).await
-        }
+        PlanVerb::Preview {
+            release,
+            rehearse: true,
+            ..
+        } => data_policy::rehearse(session, release.asked(session).await?).await,
+        PlanVerb::Preview {
+            release, simulate, ..
+        } => preview(session, &release.asked(session).await?, simulate).await,
         PlanVerb::List { status, limit } => list(session, status, limit).await,
         PlanVerb::Show { plan } => {
             let answer: ShownPlan = session.client.get(&format!("/plans/{plan}")).await?;
@@ -215,7 +224,9 @@ pub async fn run(session: &Session, Verbs::Plan(verb): Verbs) -> Done {
         }
         PlanVerb::Continue { plan } => roll::go_on(session, &meant(session, plan).await?).await,
         PlanVerb::Supersede { plan, release } => roll::supersede(session, plan, *release).await,
-        PlanVerb::Rollback { plan } => rollback::rollback(session, Some(plan)).await,
+        PlanVerb::Rollback { plan } => {
+            rollback::rollback(session, Some(plan), DataArgs::default()).await
+        }
     }
 }
 
@@ -260,6 +271,9 @@ pub fn print(session: &Session, whole: &impl Serialize, plan: &Plan) {
         };
         let (calm, others): (Vec<_>, Vec<_>) = plan.nodes.iter().cloned().partition(is_calm);
         output::rows(format, whole, &others, PLAN_NODES);
+        data_policy::notes(plan)
+            .iter()
+            .for_each(|line| output::line(line));
         if !calm.is_empty() {
             let done = calm
                 .iter()

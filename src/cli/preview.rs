@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::exit::Exit;
+use super::args::Format;
+use super::exit::{Exit, Failure};
 use super::output::{self, Column, columns, size};
 use super::say::note;
 use super::{Done, Session};
@@ -47,12 +48,20 @@ pub async fn preview(session: &Session, body: &CreatePlan, simulate: bool) -> Do
     if simulate {
         return simulated(session, body).await;
     }
-    let answer: Preview = session.client.preview("/plans/preview", body).await?;
-    show_preview(session, &answer);
-    Ok(match answer.ready {
+    Ok(match shown(session, body).await?.ready {
         true => Exit::Reached,
         false => Exit::Refused,
     })
+}
+
+/// Requests and prints a preview.
+pub(super) async fn shown(session: &Session, body: &CreatePlan) -> Result<Preview, Failure> {
+    let preview: Preview = session.client.preview("/plans/preview", body).await?;
+    // With a rehearsal, the plan is the one document on standard output.
+    if !body.rehearse_only || !preview.ready || session.globals.output == Format::Table {
+        show_preview(session, &preview);
+    }
+    Ok(preview)
 }
 
 fn show_preview(session: &Session, answer: &Preview) {

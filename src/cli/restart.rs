@@ -3,6 +3,7 @@
 use clap::Args;
 
 use super::chosen::Chosen;
+use super::data_policy::DataArgs;
 use super::roll::{carry_out, pace, problems, with_cautions};
 use super::strategy::StrategyArgs;
 use super::{Done, Session};
@@ -18,6 +19,8 @@ pub struct RestartArgs {
     chosen: Chosen,
     #[command(flatten)]
     strategy: StrategyArgs,
+    #[command(flatten)]
+    data: DataArgs,
     /// Do not follow it to its end
     #[arg(long)]
     detach: bool,
@@ -26,7 +29,7 @@ pub struct RestartArgs {
 pub async fn restart(session: &Session, args: RestartArgs) -> Done {
     let body = CreatePlan {
         strategy: Some(given(&args.strategy)),
-        ..args.chosen.plan(Kind::Restart)
+        ..args.data.apply_to(args.chosen.plan(Kind::Restart))
     };
     carry_out(session, body, args.detach, previewed).await
 }

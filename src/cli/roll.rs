@@ -7,6 +7,7 @@ use clap::{Args, Subcommand};
 
 use super::args::Format;
 use super::chosen::Chosen;
+use super::data_policy::DataArgs;
 use super::exit::{Exit, Failure};
 use super::output;
 use super::restart::{RestartArgs, restart};
@@ -63,6 +64,8 @@ pub struct Release {
     chosen: Chosen,
     #[command(flatten)]
     strategy: ReleaseStrategyArgs,
+    #[command(flatten)]
+    data: DataArgs,
 }
 
 #[derive(Debug, Args)]
@@ -95,7 +98,7 @@ impl Release {
             back_up_data: self.back_up_data,
             irreversible: self.irreversible,
             strategy: Some(given(&self.strategy)),
-            ..self.chosen.plan(Kind::Update)
+            ..self.data.apply_to(self.chosen.plan(Kind::Update))
         })
     }
 }
@@ -205,7 +208,7 @@ async fn make_way(
 /// Preview, ask, create, execute, watch. Whoever says no, or is told no, leaves no plan behind.
 pub(super) async fn carry_out(
     session: &Session,
-    mut body: CreatePlan,
+    body: CreatePlan,
     detach: bool,
     previewed: impl Fn(&Preview) -> Result<String, String>,
 ) -> Done {
@@ -216,6 +219,28 @@ pub(super) async fn carry_out(
         return Ok(Exit::Reached);
     }
     confirm::agree(session, "Go on?")?;
+    let Some(id) = create_and_execute(session, body, &preview, detach).await? else {
+        return Ok(Exit::NeedsOperator);
+    };
+    if detach {
+        note!("plan {id} runs: `aegis-updates watch {id}`");
+        // A program reads it as it is now that it has begun.
+        if session.globals.output != Format::Table {
+            let shown: ShownPlan = session.client.get(&format!("/plans/{id}")).await?;
+            plan::print_shown(session, &shown);
+        }
+        return Ok(Exit::Reached);
+    }
+    watch::watch(session, &id, PlanStatus::Completed).await
+}
+
+/// Returns the plan's id, or `None` if the plan is left pending for an operator.
+pub(super) async fn create_and_execute(
+    session: &Session,
+    mut body: CreatePlan,
+    preview: &Preview,
+    detach: bool,
+) -> Result<Option<String>, Failure> {
     // What a web server says may have changed since.
     body.sha256 = preview.sha256.map(|sha256| sha256.to_string());
     body.archive_sha256 = preview.archive_sha256.map(|sha256| sha256.to_string());
@@ -231,12 +256,12 @@ pub(super) async fn carry_out(
     };
     let begun = begin(session, &execute, detach).await;
     match &begun {
-        Ok(false) => return Ok(Exit::NeedsOperator),
+        Ok(false) => return Ok(None),
         // It is a colleague's work, too, by now.
         Err(Failure::Client(Error::Refused(refused))) if refused.is_outdated() => {
             note!("{id} was edited meanwhile, and is not begun: `aegis-updates plan diff {id}`");
             note!("to begin it as it is now: `aegis-updates plan execute {id}`");
-            return Ok(Exit::NeedsOperator);
+            return Ok(None);
         }
         _ => {}
     }
@@ -248,16 +273,7 @@ pub(super) async fn carry_out(
         }
         return Err(failure);
     }
-    if detach {
-        note!("plan {id} runs: `aegis-updates watch {id}`");
-        // A program reads it as it is now that it has begun.
-        if session.globals.output != Format::Table {
-            let shown: ShownPlan = session.client.get(&format!("/plans/{id}")).await?;
-            plan::print_shown(session, &shown);
-        }
-        return Ok(Exit::Reached);
-    }
-    watch::watch(session, &id, PlanStatus::Completed).await
+    Ok(Some(id))
 }
 
 fn is_done(preview: &Preview) -> bool {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap::Args;
 use tokio::time::{Instant, sleep};
 
+use super::data_policy::DataArgs;
 use super::exit::{Exit, Failure};
 use super::roll::with_cautions;
 use super::say::note;
@@ -31,17 +32,19 @@ pub struct RollbackArgs {
     /// The data go back too, to the backups of `roll --snapshot`: what was written since is lost
     #[arg(long)]
     restore: bool,
+    #[command(flatten)]
+    data: DataArgs,
 }
 
 pub(super) async fn run(session: &Session, args: RollbackArgs) -> Done {
     match args.restore {
         true => restore(session, args.plan).await,
-        false => rollback(session, args.plan).await,
+        false => rollback(session, args.plan, args.data).await,
     }
 }
 
 /// Of a named plan, else of the newest update. Typed again it shows the way back that runs.
-pub(super) async fn rollback(session: &Session, named: Option<String>) -> Done {
+pub(super) async fn rollback(session: &Session, named: Option<String>, data: DataArgs) -> Done {
     let summary: Summary = session.client.get("/summary").await?;
     let is_meant = |update: &&NewestUpdate| {
         let named = named.as_ref();
@@ -83,7 +86,7 @@ pub(super) async fn rollback(session: &Session, named: Option<String>) -> Done {
             update.plan.to_string()
         }
     };
-    go_back(session, &id).await
+    go_back(session, &id, &data.rollback()).await
 }
 
 /// `rollback --restore`. An update that is still live is cancelled first.
@@ -125,16 +128,18 @@ async fn restore(session: &Session, named: Option<String>) -> Done {
     watch::act(session, &path, &Nothing {}, |_| PlanStatus::RolledBack).await
 }
 
-async fn go_back(session: &Session, id: &str) -> Done {
+async fn go_back(session: &Session, id: &str, body: &RollBack) -> Done {
     let path = format!("/plans/{id}/rollback");
     let until = Instant::now() + BUSY_MAX;
     let (mut told, mut again) = (String::new(), false);
+    let was_live = is_live(session, id).await;
     loop {
         // Of a final plan another one, which does it, is answered.
         let back = |_: &_| PlanStatus::RolledBack;
-        let done = watch::act(session, &path, &RollBack::default(), back).await;
+        let done = watch::act(session, &path, body, back).await;
         // The way back of a live plan leaves out a node that was skipped before. Once the plan has ended, it is taken too.
-        if matches!(done, Ok(Exit::PlanFailed)) && !again && is_left(session, id).await {
+        if matches!(done, Ok(Exit::PlanFailed)) && was_live && !again && is_left(session, id).await
+        {
             note!("not every node is back yet: the others follow");
             again = true;
             continue;
@@ -173,6 +178,12 @@ fn one_is_meant(summary: &Summary, update: Option<&NewestUpdate>) -> Result<(), 
             update.plan, update.to
         ))),
     }
+}
+
+/// Assumes so if the plan cannot be read.
+async fn is_live(session: &Session, id: &str) -> bool {
+    let shown: Result<ShownPlan, _> = session.client.get(&format!("/plans/{id}")).await;
+    !shown.is_ok_and(|shown| shown.plan.ended_at.is_some())
 }
 
 /// Some node still runs what this update brought.

@@ -143,7 +143,7 @@ async fn take_back(session: &Session, name: &NodeName) -> Done {
     let ShownPlan { plan, .. } = session.client.get(&format!("/plans/{id}")).await?;
     let nodes = plan.nodes.iter().map(|node| &node.node);
     scope.check_own(id, nodes).map_err(Failure::NotConfirmed)?;
-    rollback::rollback(session, Some(id.to_string())).await
+    rollback::rollback(session, Some(id.to_string()), Default::default()).await
 }
 
 async fn partitions(session: &Session, name: &NodeName) -> Result<(), Failure> {

@@ -216,6 +216,7 @@ pub fn receipt(plan: &Plan, summary: Option<&Summary>) -> Vec<String> {
         status => format!("{id} is {status:?}{why}"),
     };
     let mut lines = status::wrapped(&came, status::WIDTH, "    ");
+    lines.extend(super::data_policy::notes(plan));
     let cost = &plan.cost;
     // A node that is still out is counted when the plan ends.
     if cost.away_most > 0 && plan.ended_at.is_some() {

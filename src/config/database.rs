@@ -6,8 +6,10 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
+pub use crate::agent::adapter::http::Counter;
 use crate::agent::files;
 use crate::agent::install::Install;
+pub use crate::agent::process::launch::argument;
 use crate::base::address::without_secrets;
 use crate::base::duration::Millis;
 
@@ -128,6 +130,9 @@ pub struct Http {
     /// Arguments with which a new binary shows that it runs on this host.
     #[serde(default = "default_probe")]
     pub probe_arguments: Vec<String>,
+    /// How to count each data model. Without it, data is not checked.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub inventory: BTreeMap<String, Counter>,
 }
 
 /// Its URL may hold a password, so it is not printed.
@@ -172,6 +177,9 @@ impl Database {
         let Some(http) = &mut self.http else {
             return;
         };
+        for counter in http.inventory.values_mut() {
+            counter.url = without_secrets(&counter.url);
+        }
         let optional = [
             &mut http.drain,
             &mut http.undrain,
@@ -198,19 +206,6 @@ impl fmt::Debug for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&without_secrets(&self.url))
     }
-}
-
-/// The value of one of these flags, as `--flag value` or `--flag=value`.
-pub fn argument(arguments: &[String], names: &[&str]) -> Option<String> {
-    let pairs = arguments.iter().zip(arguments.iter().skip(1));
-    let apart = pairs
-        .filter(|(flag, _)| names.contains(&flag.as_str()))
-        .map(|(_, value)| value.clone());
-    let joined = arguments.iter().filter_map(|word| {
-        let (flag, value) = word.split_once('=')?;
-        names.contains(&flag).then(|| value.to_owned())
-    });
-    apart.chain(joined).next()
 }
 
 fn default_log() -> PathBuf {

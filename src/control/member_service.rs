@@ -48,6 +48,11 @@ pub trait LocalHost: Send + Sync + 'static {
     /// `origins`: where the cluster lets artifacts come from.
     fn look(&self, ask: HostCheckRequest, origins: Vec<String>) -> BoxFuture<'_, HostCheck>;
 
+    /// Describes the limits of the data checks on this host.
+    fn data_cautions(&self) -> BoxFuture<'_, Vec<String>> {
+        Box::pin(ready(Vec::new()))
+    }
+
     /// The digest of the file at `url` by the `SHA256SUMS` beside it, else why there is none.
     fn published_digest(
         &self,

@@ -41,6 +41,14 @@ pub async fn run(cli: Cli) -> Exit {
             detach,
             foreground,
         } => run_supervisor(&config, detach, foreground).await,
+        Verb::DataHelper {
+            config,
+            job,
+            isolated,
+        } => match super::data_helper::run(&config, &job, isolated).await {
+            Ok(()) => Exit::Reached,
+            Err(why) => failed(Exit::Internal, why),
+        },
         Verb::Adopt { config, port, name } => adopt(Wanted { port, name, config }),
         Verb::Doctor { config } => doctor(&config).await,
         Verb::Cluster(ClusterVerbs::Cluster(ClusterVerb::Init {

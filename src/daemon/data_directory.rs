@@ -42,6 +42,11 @@ impl DataDirectory {
         self.ledger.join("executor.lock")
     }
 
+    /// State and stored writes of the data checks. Created on first use.
+    pub fn data_checks(&self) -> PathBuf {
+        self.data_dir.join("data-checks")
+    }
+
     /// Makes what is missing, for this user alone.
     pub fn create(&self) -> Result<(), files::Error> {
         let Self {

@@ -56,6 +56,11 @@ pub fn adapter(config: &Config) -> Result<Arc<Adapter>, Error> {
                 .map_err(Error::Adapter)?;
             let settings = aegis::Settings {
                 address: host_and_port(&database.address)?.to_owned(),
+                advertised: database
+                    .address_advertised
+                    .as_deref()
+                    .map(|told| host_and_port(told).map(str::to_owned))
+                    .transpose()?,
                 node_id: match &database.node_id {
                     Some(id) => id.clone(),
                     None => config.node.name.to_string(),
@@ -86,6 +91,7 @@ pub fn adapter(config: &Config) -> Result<Arc<Adapter>, Error> {
                 delegate: configured.delegate.as_ref().map(endpoint),
                 backup: configured.backup.as_ref().map(endpoint),
                 probe_arguments: configured.probe_arguments.clone(),
+                inventory: configured.inventory.clone(),
                 timeout: database.timeout.as_duration(),
             };
             Adapter::Http(Box::new(Http::new(settings).map_err(Error::Adapter)?))

@@ -20,6 +20,7 @@ use crate::agent::binary::{
 };
 use crate::agent::executor::{PROGRAM_ALONE, Places};
 use crate::agent::files;
+use crate::agent::protection::preview::DataPreview;
 use crate::agent::readiness::{State, Switch};
 use crate::agent::supervisor::log;
 use crate::agent::trust::files::Files;
@@ -52,6 +53,8 @@ pub struct Host {
     pub log: PathBuf,
     /// What is wrong on this host. Blocking.
     pub doctor: Arc<dyn Fn() -> Vec<String> + Send + Sync>,
+    /// `None` if the adapter cannot be built, which stops the daemon elsewhere.
+    pub data: Option<DataPreview>,
 }
 
 impl LocalHost for Host {
@@ -83,6 +86,15 @@ impl LocalHost for Host {
                 artifact,
                 has_bytes,
                 wrong: wrong.await.ok().and_then(Result::ok).unwrap_or_default(),
+            }
+        })
+    }
+
+    fn data_cautions(&self) -> BoxFuture<'_, Vec<String>> {
+        Box::pin(async move {
+            match &self.data {
+                Some(data) => data.cautions().await,
+                None => Vec::new(),
             }
         })
     }
@@ -255,6 +267,7 @@ mod tests {
             };
             let host = Host {
                 doctor: Arc::new(Vec::new),
+                data: None,
                 switch: Switch::new(State::Ready, ""),
                 places: Places {
                     install: path.join("server").into(),

@@ -35,6 +35,7 @@ use crate::agent::adapter::Adapter;
 use crate::agent::data::Data;
 use crate::agent::executor;
 use crate::agent::link::Link;
+use crate::agent::protection::preview::DataPreview;
 use crate::agent::readiness::{State, Switch};
 use crate::agent::trust::Keyring;
 use crate::agent::{ledger_file, marker};
@@ -209,6 +210,9 @@ async fn begin(
         },
         tls: places.tls.clone(),
         log: config.database.log.clone(),
+        data: host::adapter(config).ok().map(|adapter| {
+            DataPreview::new(adapter, super::data_helper::helper(config, config_path))
+        }),
         doctor: Arc::new(super::doctor::for_previews(
             config.clone(),
             config_path.to_owned(),

@@ -15,7 +15,12 @@ use crate::migration::{self, Error, HostPaths};
 /// command calls this before it opens the ledger or the store. Blocking.
 pub fn prepare(config: &Config) -> Result<(), Error> {
     let places = DataDirectory::of(config);
-    for directory in [&places.data_dir, &places.ledger, &places.supervisor] {
+    for directory in [
+        &places.data_dir,
+        &places.ledger,
+        &places.supervisor,
+        &places.data_checks(),
+    ] {
         json_file::check_directory(directory)?;
     }
     if !migration::is_needed(&places.data_dir) {

@@ -19,7 +19,7 @@ pub fn of(config_path: &Path) -> Result<Vec<Vec<OsString>>, files::Error> {
     ];
     let mut detached = run.to_vec();
     detached.push("--detach".into());
-    let unit = is_unit().then(|| in_a_unit(&run));
+    let unit = transient_unit().map(|words| in_a_unit(words, &run));
     Ok(unit.into_iter().chain([detached]).collect())
 }
 
@@ -34,24 +34,16 @@ fn is_unit() -> bool {
     service && booted && rustix::process::geteuid().is_root()
 }
 
-/// A unit of its own and no scope, which would get the daemon's sandbox. Ended, it ends the supervisor and not the
-/// database.
-fn in_a_unit(run: &[OsString]) -> Vec<OsString> {
-    let name = format!(
-        "--unit=aegis-updates-database-{}-{}",
-        std::process::id(),
-        proc::start_ticks(std::process::id()).unwrap_or_default()
-    );
-    let mut words: Vec<OsString> = ["systemd-run", "--quiet", "--collect", &name]
+/// Returns the `systemd-run` command that escapes the daemon's sandbox, if the daemon is a service.
+/// It creates a unit, because a scope would inherit the sandbox.
+pub fn transient_unit() -> Option<Vec<OsString>> {
+    if !is_unit() {
+        return None;
+    }
+    let mut words = ["systemd-run", "--quiet", "--collect"]
         .map(OsString::from)
         .to_vec();
-    let properties = [
-        "KillMode=process",
-        "TasksMax=infinity",
-        "LimitNOFILE=infinity",
-    ];
-    words.extend(properties.map(|property| format!("--property={property}").into()));
-    // Without a value, it is taken from here: nobody reads it in a list of processes.
+    // Only names are passed, so that no value appears in the process list.
     let variables = std::env::vars_os().map(|(name, _)| name);
     let ours = variables.filter(|name| name.to_string_lossy().starts_with("AEGIS_UPDATES_"));
     words.extend(ours.map(|name| {
@@ -59,6 +51,20 @@ fn in_a_unit(run: &[OsString]) -> Vec<OsString> {
         word.push(name);
         word
     }));
+    Some(words)
+}
+
+/// Stopping this unit stops the supervisor and leaves the database running.
+fn in_a_unit(mut words: Vec<OsString>, run: &[OsString]) -> Vec<OsString> {
+    let pid = std::process::id();
+    let started = proc::start_ticks(pid).unwrap_or_default();
+    words.push(format!("--unit=aegis-updates-database-{pid}-{started}").into());
+    let properties = [
+        "KillMode=process",
+        "TasksMax=infinity",
+        "LimitNOFILE=infinity",
+    ];
+    words.extend(properties.map(|property| format!("--property={property}").into()));
     words.extend_from_slice(run);
     words
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use super::data_directory::DataDirectory;
+use super::data_helper;
 use super::error::Error;
 use super::host;
 use super::serve::executor_places;
@@ -58,6 +59,14 @@ impl Worker<'_> {
         }
         let places = executor_places(self.config, self.places);
         let link = self.link.clone();
+        let (adapter, manager) = (self.adapter.clone(), process.clone());
+        let protector = data_helper::protector(
+            self.config,
+            self.config_path,
+            adapter,
+            manager,
+            link.clone(),
+        );
         let effects = Executor::new(self.ledger, self.adapter, process, link, places, lock);
         let path = self.config_path.to_owned();
         let read = move || {
@@ -69,7 +78,7 @@ impl Worker<'_> {
             Ok((config.checks, config.hooks))
         };
         let local = Local::new(self.config.node.name.to_string(), Arc::new(read));
-        let effects = effects.heeding(local);
+        let effects = effects.heeding(local).protected_by(protector);
         let driver = Driver {
             host: Host::new(self.host),
             effects: Arc::new(effects),

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::base::digest::Digest;
 use crate::base::ids::{Generation, NodeName, PlanId};
 use crate::base::shared::in_order;
+use crate::plans::data_policy::DataPolicy;
 use crate::plans::deadlines::Deadlines;
 use crate::plans::spec::Binary;
 
@@ -30,6 +31,9 @@ pub struct Intent {
     /// The database's own backup, by its name, on which the target starts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore: Option<String>,
+    /// `None` turns the data checks off.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data: Option<DataPolicy>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

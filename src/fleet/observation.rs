@@ -49,6 +49,11 @@ pub enum Report {
     Entered(Step),
     /// In a hard fork: the database is down, and stays so until its host has leave to start it.
     Stopped,
+    /// Findings of the data checks. `pause` is set if replicated writes were dropped.
+    Data {
+        notes: Vec<String>,
+        pause: bool,
+    },
     /// The newest generation's work has ended, this way. Nothing older is running on the host.
     /// `acted`: this generation acted past its restart permit.
     Answered {

@@ -235,6 +235,14 @@ impl Query {
 }
 
 pub fn plan_id(text: &str) -> Result<PlanId, Problem> {
+    // Aegis's built-in updater identifies plans by UUID. None of our plans has that form.
+    let is_hex = |part: &str| part.bytes().all(|byte| byte.is_ascii_hexdigit());
+    if text.split('-').map(str::len).eq([8, 4, 4, 4, 12]) && text.split('-').all(is_hex) {
+        let mut unknown =
+            Problem::from(crate::machine::refusal::Refusal::UnknownPlan { plan: PlanId(0) });
+        unknown.body.error = format!("there is no plan {text}");
+        return Err(unknown);
+    }
     text.parse().map_err(|_| {
         Kind::MalformedPlanId.problem(format!("`{}` is not a plan's id", clipped(text)))
     })

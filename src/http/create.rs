@@ -11,9 +11,11 @@ use crate::api::plans::CreatePlan;
 use crate::base::duration::Millis;
 use crate::base::ids::NodeName;
 use crate::base::text::few;
+use crate::base::version::Cluster;
 use crate::machine::no_return;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::State;
+use crate::plans::data_policy::DataPolicy;
 use crate::plans::spec::{self as plans, Spec};
 use crate::plans::strategy::Strategy;
 use crate::releases::repository::Metadata;
@@ -44,6 +46,12 @@ pub async fn asked(call: &Call, body: CreatePlan) -> Result<Asked, Problem> {
         }
     };
     let drain = drain(&body)?;
+    let mut data = data_policy(call, &body.accept_loss, body.skip_rehearsal).await?;
+    data.rehearse_only = body.rehearse_only;
+    if body.rehearse_only && (body.skip_rehearsal || drain.is_some()) {
+        return Err(Kind::MalformedBody
+            .problem("`rehearse_only` needs an update or a restart without `skip_rehearsal`"));
+    }
     let nodes = chosen(call, &body).await?;
     let mut strategy = match body.strategy {
         Some(given) => strategy(call, given).await?,
@@ -59,12 +67,29 @@ pub async fn asked(call: &Call, body: CreatePlan) -> Result<Asked, Problem> {
         release,
         nodes,
         strategy,
+        data,
     };
     if let Some(release) = &mut spec.release {
         let state = call.read().await?.state;
         release.irreversible |= no_return::is_inherited(&state, release, spec.nodes.as_ref());
     }
     Ok(Asked { spec, metadata })
+}
+
+/// Before cluster version 2 nothing is checked, so there is nothing to accept or skip.
+pub async fn data_policy(
+    call: &Call,
+    accept_loss: &[String],
+    skip_rehearsal: bool,
+) -> Result<DataPolicy, Problem> {
+    let policy = DataPolicy::new(accept_loss, skip_rehearsal)
+        .map_err(|why| Kind::MalformedBody.problem(why))?;
+    let applies = policy.is_default() || call.read().await?.state.head.version >= Cluster::SECOND;
+    Ok(if applies {
+        policy
+    } else {
+        DataPolicy::default()
+    })
 }
 
 /// For how long a node is drained: one, since they would have to wait for each other.

@@ -112,6 +112,7 @@ async fn check_reached(call: &Call, plan: &Plan, release: &Release) -> Result<()
         drain_ms: None,
         nodes: plan.asked_nodes.clone(),
         strategy: plan.strategy.clone(),
+        data: plan.data.clone().unwrap_or_default(),
     };
     let waves = call.api.core.preview(spec).await?.waves;
     // A host that is silent says neither yes nor no.

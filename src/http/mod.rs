@@ -28,6 +28,7 @@ mod cluster;
 mod create;
 mod edit;
 mod events;
+mod executed;
 mod export;
 mod holds;
 mod members;

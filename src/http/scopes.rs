@@ -65,7 +65,16 @@ async fn rollback(call: Call) -> Result<PlanWritten, Problem> {
     let plan = scope.newest_begun().map_err(unmeant)?;
     let nodes = state.plan(plan)?.nodes.keys();
     scope.check_own(plan, nodes).map_err(unmeant)?;
-    act(&call, plan, RollBackPlan { plan, nodes: None }).await
+    act(
+        &call,
+        plan,
+        RollBackPlan {
+            plan,
+            nodes: None,
+            data: Default::default(),
+        },
+    )
+    .await
 }
 
 async fn partitions(call: Call) -> Result<Partitions, Problem> {

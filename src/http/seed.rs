@@ -9,6 +9,7 @@ use super::api::WAIT_MAX;
 use super::call::{Call, Query, duration, plan_id};
 use super::create::{self, Asked};
 use super::error::Problem;
+use super::executed::Executed;
 use super::parameters::{PLANS, WAIT};
 use super::plans;
 use super::route::{New, routes};
@@ -38,9 +39,14 @@ async fn version(call: Call) -> Result<Versions, Problem> {
         .iter()
         .map(|node| (&node.version, node.binary_hash))
         .collect();
+    let node = call.api.core.identity().node;
+    let own = nodes.iter().find(|known| known.name == node);
     Ok(Versions {
         updater_version: env!("CARGO_PKG_VERSION").to_owned(),
-        node: call.api.core.identity().node,
+        version: own.and_then(|own| own.version.clone()),
+        node_id: Some(node.clone()),
+        node_name: Some(node.clone()),
+        node,
         agree: different.len() <= 1,
         nodes,
         stale_ms: reading.stale_ms,
@@ -64,7 +70,7 @@ pub async fn created(call: &Call, Asked { spec, metadata }: Asked) -> Result<Pla
     Ok(id)
 }
 
-async fn execute(call: Call, body: Execute) -> Result<New<202, PlanWritten>, Problem> {
+async fn execute(call: Call, body: Execute) -> Result<New<202, Executed>, Problem> {
     let wait = wait(&call.query)?;
     let plan = plan_id(&body.plan_id)?;
     let revision = body.revision.or(call.if_match()?);
@@ -81,7 +87,10 @@ async fn execute(call: Call, body: Execute) -> Result<New<202, PlanWritten>, Pro
     };
     Ok(New {
         is_new: reply != Reply::Unchanged && !is_settled,
-        body: written(&call, plan).await,
+        body: Executed {
+            written: written(&call, plan).await,
+            has_waited: is_settled,
+        },
     })
 }
 

@@ -61,8 +61,9 @@ async fn approvals(call: Call) -> Result<Approvals, Problem> {
         approved_by: shown.approved_by,
         needed: shown.approvals_needed,
         missing: shown.approvals_missing,
-        statement: signed
-            .map(|(cluster, release)| statement(&cluster.id, id, plan.revision, release)),
+        statement: signed.map(|(cluster, release)| {
+            statement(&cluster.id, id, plan.revision, release, plan.data.as_ref())
+        }),
         stale_ms,
     })
 }
@@ -128,7 +129,8 @@ async fn cancel(call: Call) -> Result<PlanWritten, Problem> {
 async fn rollback(call: Call, body: RollBack) -> Result<PlanWritten, Problem> {
     let plan = call.plan()?;
     let nodes = body.nodes.as_deref().map(named_nodes).transpose()?;
-    act(&call, plan, RollBackPlan { plan, nodes }).await
+    let data = super::create::data_policy(&call, &body.accept_loss, body.skip_rehearsal).await?;
+    act(&call, plan, RollBackPlan { plan, nodes, data }).await
 }
 
 #[derive(Debug, Serialize, Deserialize, ToSchema)]

@@ -6,6 +6,7 @@ pub mod approvals;
 #[cfg(any(test, feature = "testing"))]
 pub mod check;
 pub mod commands;
+pub mod data_checks;
 pub mod edges;
 pub mod gates;
 pub mod held;

@@ -8,6 +8,7 @@ use ending::{end, in_hand};
 
 use super::apply::Context;
 use super::commands::replace_admin;
+use super::data_checks;
 use super::edges::{fail, move_node, move_plan, turn_by_itself};
 use super::preconditions;
 use super::preference;
@@ -45,6 +46,7 @@ fn settle_plan(state: &mut State, context: &mut Context<'_>, id: PlanId, host: O
         &count_retried_in,
         &put_untouched_back,
         &wait_after_canary,
+        &data_checks::end_rehearsal,
         &preconditions::take_snapshot,
         &|state, context, plan| end(state, context, plan, host),
     ];

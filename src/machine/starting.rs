@@ -3,10 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::ids::{NodeName, PlanId};
+use crate::base::version::Cluster;
 use crate::fleet::intent::{Goal, Intent};
 use crate::fleet::node::Node;
 use crate::journal::fact::Fact;
 use crate::machine::apply::Context;
+use crate::machine::data_checks;
 use crate::machine::edges::{move_node, move_plan};
 use crate::machine::preference;
 use crate::machine::refusal::Refusal;
@@ -63,6 +65,8 @@ pub fn add(
         past_no_return: false,
         epoch_fence: is_fenced.then_some(state.head.identity_epoch),
         snapshot: None,
+        data: None,
+        rollback_data: None,
     };
     state.plans.insert(plan);
     context.facts.push(Fact::PlanCreated {
@@ -100,9 +104,13 @@ pub fn start(
 ) -> Result<(), Refusal> {
     let (run_ms, wall_ms) = (state.run_ms(), state.head.clock.wall_ms);
     let strategy = preference::strategy(state, state.plan(id)?);
+    let has_data_checks = state.head.version >= Cluster::SECOND;
     move_plan(state, context, id, |plan| {
         plan.execute()?;
         plan.strategy = strategy;
+        if has_data_checks && plan.kind != Kind::Drain {
+            plan.data.get_or_insert_default();
+        }
         plan.executed_wall_ms = Some(wall_ms);
         Ok(())
     })?;
@@ -139,6 +147,7 @@ pub fn stage(state: &mut State, id: PlanId, name: &NodeName) -> Result<(), Refus
     let hard_fork = plan.strategy.hard_fork;
     let hooks = plan.strategy.hooks.clone();
     let restore = plan.restores(name);
+    let data = data_checks::policy(plan, name, false);
     let restart = plan.kind == Kind::Restart;
     let node = state.node_mut(name)?;
     if let Some(slot) = &mut node.slot {
@@ -155,6 +164,7 @@ pub fn stage(state: &mut State, id: PlanId, name: &NodeName) -> Result<(), Refus
         restart,
         hooks,
         restore,
+        data,
     });
     node.answered = None;
     node.open.clear();

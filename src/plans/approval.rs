@@ -3,6 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::data_policy::DataPolicy;
 use super::origins::archive_at;
 use super::spec::Release;
 use crate::base::base64::Base64;
@@ -20,15 +21,23 @@ pub struct Approval {
 }
 
 /// What is signed: this plan for this release, as it is now, in this cluster.
-pub fn statement(cluster: &str, plan: PlanId, revision: u64, release: &Release) -> String {
+pub fn statement(
+    cluster: &str,
+    plan: PlanId,
+    revision: u64,
+    release: &Release,
+    data: Option<&DataPolicy>,
+) -> String {
     let Release {
         version, sha256, ..
     } = release;
     // What else is unpacked with the program.
     let archive = archive_at(&release.url).map(|archive| format!("archive {archive}\n"));
+    let data = data.map(DataPolicy::lines).unwrap_or_default();
+    let data: String = data.into_iter().map(|line| line + "\n").collect();
     format!(
         "aegis-updates: I approve\ncluster {cluster}\nplan {plan}\nrevision {revision}\nversion {version}\n\
-         sha256 {sha256}\n{}",
+         sha256 {sha256}\n{}{data}",
         archive.unwrap_or_default()
     )
 }

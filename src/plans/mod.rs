@@ -4,6 +4,7 @@
 pub mod approval;
 pub mod at_once;
 pub mod cost;
+pub mod data_policy;
 pub mod deadlines;
 pub mod edit;
 pub mod gates;

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::approval::Approval;
 use super::cost::Cost;
+use super::data_policy::DataPolicy;
 use super::edit::Edit;
 use super::gates::Gate;
 use super::progress::{self, Progress};
@@ -100,6 +101,12 @@ pub struct Plan {
     /// The one that is taken before its first node, where its strategy asks for that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot: Option<SnapshotId>,
+    /// `None` if the plan started before cluster version 2, and so runs without data checks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data: Option<DataPolicy>,
+    /// What the operator allowed when rolling this plan back while it was live.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rollback_data: Option<DataPolicy>,
 }
 
 /// The edge does not exist from this status.
@@ -410,6 +417,8 @@ mod tests {
             epoch_fence: None,
             past_no_return: false,
             snapshot: None,
+            data: Default::default(),
+            rollback_data: Default::default(),
         }
     }
 

@@ -180,6 +180,9 @@ pub struct Progress {
     /// The backup that its database made for this update; in a plan of kind rollback, the one that is restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<String>,
+    /// What the data checks found on this node.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub data_notes: Vec<String>,
 }
 
 /// How far on the way forward: by the status in the order of the way, then by the step.
@@ -406,6 +409,7 @@ impl Progress {
             cut_off_since_run_ms: None,
             has_served: false,
             backup: None,
+            data_notes: Vec::new(),
         }
     }
 

@@ -6,6 +6,7 @@ use semver::Version;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::data_policy::DataPolicy;
 use super::strategy::Strategy;
 use crate::base::digest::Digest;
 use crate::base::ids::NodeName;
@@ -110,6 +111,8 @@ pub struct Spec {
     /// `None`: every node registered when the plan is executed.
     pub nodes: Option<BTreeSet<NodeName>>,
     pub strategy: Strategy,
+    #[serde(default, skip_serializing_if = "DataPolicy::is_default")]
+    pub data: DataPolicy,
 }
 
 impl Spec {

@@ -71,7 +71,11 @@ pub fn of_operators() -> Vec<Command> {
         commands.push(Command::CancelPlan(CancelPlan { plan }));
         commands.push(RestoreBackups { plan }.into());
         for nodes in [None, Some([name(2)].into()), Some([name(9)].into())] {
-            commands.push(Command::RollBackPlan(RollBackPlan { plan, nodes }));
+            commands.push(Command::RollBackPlan(RollBackPlan {
+                plan,
+                nodes,
+                data: Default::default(),
+            }));
         }
         for node in nodes() {
             let retried = node.clone();

@@ -70,8 +70,15 @@ pub async fn rolled_again() -> Case {
 pub async fn took_back() -> Case {
     let rig = completed().await;
     let (plan, nodes) = (PLAN, None);
-    rig.must(ME, Command::RollBackPlan(RollBackPlan { plan, nodes }))
-        .await;
+    rig.must(
+        ME,
+        Command::RollBackPlan(RollBackPlan {
+            plan,
+            nodes,
+            data: Default::default(),
+        }),
+    )
+    .await;
     let plan = "p-2".parse().unwrap();
     rig.must(ME, Command::CancelPlan(CancelPlan { plan })).await;
     (rig, Ask::post("/plans/p-2/rollback", serde_json::json!({})))

@@ -265,6 +265,7 @@ async fn stages() -> Vec<(&'static str, State)> {
             Command::RollBackPlan(RollBackPlan {
                 plan: PLAN,
                 nodes: None,
+                data: Default::default(),
             }),
         ),
         ("cancelled", Command::CancelPlan(CancelPlan { plan: PLAN })),

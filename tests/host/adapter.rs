@@ -23,6 +23,7 @@ fn adapter(place: &Place, credentials: Option<(&str, &str)>) -> Adapter {
         authority: None,
         tls_name: None,
         rejoin_evidence: RejoinEvidence::Peers,
+        advertised: Default::default(),
     };
     let credentials = credentials.map(|(username, password)| Credentials {
         username: username.to_owned(),
@@ -103,12 +104,8 @@ async fn a_drain_is_told_to_the_others_and_undone_by_a_heartbeat() {
     let back = wait_seen(&adapter, &other, |seen| seen.online).await;
     assert!(back.last_seen_ms > marked.last_seen_ms);
 
-    // Told to itself, the node answers 200 and does nothing: `success` is what counts.
-    let error = adapter.drain(&[peer(&places[0])]).await.unwrap_err();
-    match error {
-        Error::Peers(failed) => assert!(matches!(*failed[0].1, Error::SaidNo { .. })),
-        other => panic!("{other}"),
-    }
+    // The node rejects a drain mark for itself. The call is best effort, so that is no error.
+    adapter.drain(&[peer(&places[0])]).await.unwrap();
     // One that does not list the node sends nobody there: databases that must sign in refuse each other's greetings.
     let stranger = Place::new(directory.path(), "n9");
     let _stranger = stranger.start_healthy(&release.path).await;
@@ -238,6 +235,7 @@ async fn the_http_adapter_does_what_its_urls_say() {
         probe_arguments: vec!["--help".to_owned()],
         timeout: Duration::from_secs(2),
         backup: None,
+        inventory: Default::default(),
     };
     let adapter = Adapter::Http(Box::new(Http::new(settings.clone()).unwrap()));
     let sample = adapter.health().await;

@@ -32,6 +32,7 @@ fn driver(host: &Host, log: &Arc<Log>) -> Driver {
         authority: None,
         tls_name: None,
         rejoin_evidence: RejoinEvidence::Itself,
+        advertised: Default::default(),
     };
     let places = Places {
         install: host.settings.install(),

@@ -71,6 +71,7 @@ impl Host {
             authority: None,
             tls_name: None,
             rejoin_evidence: RejoinEvidence::Itself,
+            advertised: Default::default(),
         };
         let supervisor = Settings::new(
             place("supervisor"),

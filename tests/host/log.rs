@@ -75,6 +75,7 @@ impl Log {
                 hooks: Vec::new(),
                 restart: false,
                 restore: None,
+                data: Default::default(),
             });
         });
     }

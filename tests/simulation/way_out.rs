@@ -133,6 +133,7 @@ fn types(world: &mut World, command: &str) -> Result<(), String> {
         ["rollback", id] => Command::RollBackPlan(RollBackPlan {
             plan: plan(id)?,
             nodes: None,
+            data: Default::default(),
         }),
         ["plan", "resume", id, ref way @ ..] => Command::ResumePlan(ResumePlan {
             plan: plan(id)?,
@@ -184,6 +185,7 @@ fn roll(world: &mut World, version: &str, flags: &[&str]) -> Result<(), String> 
         drain_ms: None,
         nodes: None,
         strategy,
+        data: Default::default(),
     };
     let plans = world.oracle.state.plans.len();
     world.says("the way out", Command::CreatePlan(spec));

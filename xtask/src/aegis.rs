@@ -1,6 +1,5 @@
 //! `cargo xtask aegis`: the real aegis-server of two versions under our daemons and behind HAProxy.
-//! Gets both, then becomes the example that plays it; holds nothing of what is shown. Outside
-//! continuous integration: it needs HAProxy, and builds a foreign program for half an hour.
+//! Builds both versions, then runs the `real-aegis` example. `cargo xtask test` uses the same builds.
 
 use std::fs;
 use std::os::unix::process::CommandExt;
@@ -13,6 +12,8 @@ use crate::step::{Failure, at, cargo, run, say, shown, succeeds};
 
 pub const OLD: &str = "0.2.6";
 pub const NEW: &str = "0.3.0";
+/// Tells the tests where both versions are.
+pub const VARIABLE: &str = "TESTED_AEGIS";
 
 /// What building aegis-server needs beyond ours: it brings OpenSSL's source along.
 const TOOLS: [(&str, &str, &str); 3] = [
@@ -55,10 +56,21 @@ pub fn verb(arguments: &[String]) -> Result<(), Failure> {
     Err(Failure(format!("cannot start {}: {error}", shown(&play))))
 }
 
+/// Builds both versions if they are not cached, and returns the directory that holds them.
+pub fn servers(ready: &Ready) -> Result<PathBuf, Failure> {
+    for version in [OLD, NEW] {
+        server(ready, version)?;
+    }
+    cache()
+}
+
+fn cache() -> Result<PathBuf, Failure> {
+    Ok(cache_home()?.join("aegis-updates").join("aegis-server"))
+}
+
 /// The executable of one version, built once per machine.
 pub fn server(ready: &Ready, version: &str) -> Result<PathBuf, Failure> {
-    let root = cache_home()?.join("aegis-updates").join("aegis-server");
-    let root = root.join(version);
+    let root = cache()?.join(version);
     let executable = root.join("bin").join("aegis-server");
     if executable.is_file() {
         return Ok(executable);

@@ -1,11 +1,12 @@
 //! `cargo xtask measure`: figures of leadership on real daemons, and of what watchers cost, one line each; and
 //! screenshots of the web page. What is measured, and how, is in tests/daemons/measure and tests/doors/watchers.rs.
 
+use crate::aegis;
 use crate::setup::{self, FEATURES};
 use crate::step::{Failure, run};
 
 const KNOWN: &str = "failover [--frozen] [--count N] | handoff [--count N] | calm [--minutes N] [--busy THREADS] \
-     | away [--count N] | idle [--seconds N] | sharing [--megabytes N] | watchers | page | crowd [--minutes N], and with real daemons --program FILE to measure another build of them";
+     | away [--count N] | idle [--seconds N] | sharing [--megabytes N] | rehearsal | watchers | page | crowd [--minutes N], and with real daemons --program FILE to measure another build of them";
 
 pub fn verb(arguments: &[String]) -> Result<(), Failure> {
     let usage = || Failure(format!("measure knows {KNOWN}"));
@@ -17,6 +18,7 @@ pub fn verb(arguments: &[String]) -> Result<(), Failure> {
         "calm" => &[("daemons", "measure::leadership::calm")],
         "idle" => &[("daemons", "measure::idle::idle")],
         "sharing" => &[("daemons", "measure::sharing::sharing")],
+        "rehearsal" => &[("daemons", "real_aegis::rehearsal_cost::measure")],
         "watchers" => &[("doors", "watchers::watchers")],
         "page" => &[("daemons", "measure::page::page"), ("doors", "page::page")],
         "crowd" => &[("doors", "growth::an_hour_with_a_thousand_nodes")],
@@ -51,6 +53,12 @@ pub fn verb(arguments: &[String]) -> Result<(), Failure> {
         rest = others;
     }
     let ready = setup::ready()?;
+    if what == "rehearsal" {
+        variables.push((
+            aegis::VARIABLE,
+            aegis::servers(&ready)?.display().to_string(),
+        ));
+    }
     run(ready
         .cargo()
         .args(["build", "--workspace", "--bins", "--examples"])

@@ -11,6 +11,30 @@ use crate::step::{Failure, run, say, succeeds};
 /// Where Debian puts it; elsewhere the rounds leave out what needs it.
 const FAKETIME: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketime.so.1";
 
+/// Programs that tests with the real aegis-server use, each with its package. That server builds
+/// OpenSSL from source.
+const TEST_TOOLS: [(&str, &str); 5] = [
+    ("haproxy", "haproxy"),
+    ("nft", "nftables"),
+    ("ip", "iproute2"),
+    ("make", "make"),
+    ("perl", "perl"),
+];
+
+fn is_installed(program: &str) -> bool {
+    let directories = [
+        "/usr/sbin",
+        "/usr/bin",
+        "/usr/local/sbin",
+        "/usr/local/bin",
+        "/sbin",
+        "/bin",
+    ];
+    directories
+        .iter()
+        .any(|directory| Path::new(directory).join(program).exists())
+}
+
 /// Looks at this machine, then does what `decision` says.
 pub fn install_missing() -> Result<(), Failure> {
     let machine = Machine {
@@ -18,6 +42,11 @@ pub fn install_missing() -> Result<(), Failure> {
         libclang: has_libclang(),
         strace: succeeds(Command::new("strace").arg("--version")),
         faketime: Path::new(FAKETIME).exists(),
+        missing_tools: TEST_TOOLS
+            .iter()
+            .filter(|(program, _)| !is_installed(program))
+            .map(|(_, package)| *package)
+            .collect(),
         root: current_uid() == Some(0),
         apt_get: succeeds(Command::new("apt-get").arg("--version")),
         sudo: succeeds(Command::new("sudo").args(["-n", "true"])),
@@ -45,6 +74,7 @@ struct Machine {
     libclang: bool,
     strace: bool,
     faketime: bool,
+    missing_tools: Vec<&'static str>,
     root: bool,
     apt_get: bool,
     sudo: bool,
@@ -78,6 +108,9 @@ fn decision(machine: &Machine) -> Decision {
     // Rounds of real daemons move a clock with it.
     if !machine.faketime && may_install {
         packages.push("libfaketime");
+    }
+    if may_install {
+        packages.extend(&machine.missing_tools);
     }
     if packages.is_empty() {
         return Decision::Nothing;
@@ -168,6 +201,7 @@ mod tests {
         libclang: false,
         strace: true,
         faketime: true,
+        missing_tools: Vec::new(),
         root: true,
         apt_get: true,
         sudo: false,

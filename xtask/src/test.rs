@@ -7,7 +7,7 @@ use std::process::Command;
 use crate::executables::{Seeds, replayed};
 use crate::setup::{FEATURES, Ready};
 use crate::step::{Failure, cargo, run, say, succeeds};
-use crate::{counts, setup};
+use crate::{aegis, counts, setup};
 
 pub fn verb(arguments: &[String]) -> Result<(), Failure> {
     if let Some(argument) = arguments.first() {
@@ -20,12 +20,14 @@ pub fn verb(arguments: &[String]) -> Result<(), Failure> {
         true => setup::ready_after(formatted)?.linting_builds(),
         false => setup::ready_after(lints)?,
     };
+    let servers = aegis::servers(&ready)?;
     if !has_nextest() {
         say(
             "without nextest hung tests are not ended, groups do not hold, and nothing is counted per net",
         );
         return run(ready
             .cargo()
+            .env(aegis::VARIABLE, servers)
             .args(["test", "--workspace", "--all-targets"])
             .args(FEATURES));
     }
@@ -37,6 +39,7 @@ pub fn verb(arguments: &[String]) -> Result<(), Failure> {
     report.forget();
     let outcome = run(ready
         .cargo()
+        .env(aegis::VARIABLE, servers)
         .args(["nextest", "run", "--workspace", "--no-fail-fast"])
         .args(FEATURES));
     // The counts of a failed run are wanted too; its failure is the answer all the same.

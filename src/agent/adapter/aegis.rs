@@ -1,6 +1,8 @@
 //! The Aegis server, as it really answers: its health tells its version, its peers tell that it is back,
 //! and stopping it is what saves its data. Nothing that it says about leadership is used.
 
+pub mod inventory;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -28,6 +30,8 @@ pub struct Settings {
     pub address: String,
     /// What it was started with as `--node-id`: the name its peers know it by.
     pub node_id: String,
+    /// `host:port` by which other hosts reach it, if that is not `address`.
+    pub advertised: Option<String>,
     pub timeout: Duration,
     /// For databases that serve https: the PEM file of the certificate to trust, the database's own or its authority's.
     pub authority: Option<PathBuf>,
@@ -132,22 +136,17 @@ impl Aegis {
         look(&self.client, &self.url(&peer.address, "/health")).await
     }
 
-    /// Told to each other node: told to the node itself, it would answer 200 and do nothing. One that does not answer
-    /// sends no client here; whether the rest can do without this node is asked again before it is stopped.
+    /// Marks this node as draining at each peer. Aegis only displays the mark, so a failure is logged and ignored.
     pub async fn drain(&self, peers: &[Peer]) -> Result<(), Error> {
-        let told = join_all(peers.iter().map(async |peer| {
-            let outcome = self.drain_at(peer).await;
-            outcome.map_err(|error| (peer.name.clone(), Box::new(error)))
-        }));
-        let failed = told.await.into_iter().filter_map(Result::err);
-        let failed: Vec<_> = failed
-            .filter(|(_, error)| !matches!(**error, Error::NoAnswer { .. }))
-            .collect();
-        if failed.is_empty() {
-            Ok(())
-        } else {
-            Err(Error::Peers(failed))
-        }
+        let path = format!("/api/v1/admin/nodes/{}/drain", self.settings.node_id);
+        join_all(peers.iter().map(async |peer| {
+            let response = self.ask(Method::POST, &peer.address, &path).await;
+            if let Err(error) = response.and_then(Answer::success) {
+                tracing::debug!(peer = peer.name, %error, "the peer did not accept the drain mark");
+            }
+        }))
+        .await;
+        Ok(())
     }
 
     pub async fn peer_view(&self, peer: &Peer) -> Result<Option<Seen>, Error> {
@@ -164,9 +163,18 @@ impl Aegis {
         let rows = list
             .as_array()
             .ok_or_else(|| not_understood("it is no list"))?;
+        // Without `--node-id`, Aegis gets a new id at each start, and the old row remains.
+        let Settings {
+            node_id,
+            address,
+            advertised,
+            ..
+        } = &self.settings;
+        let address = advertised.as_ref().unwrap_or(address);
         let own = rows
             .iter()
-            .find(|row| row["id"] == self.settings.node_id.as_str());
+            .filter(|row| row["id"] == node_id.as_str() || row["address"] == address.as_str());
+        let own = own.max_by_key(|row| row["last_seen"].as_u64());
         let Some(own) = own else {
             return Ok(None);
         };
@@ -208,40 +216,6 @@ impl Aegis {
                 why: "it names no backup".to_owned(),
             }),
         }
-    }
-
-    async fn drain_at(&self, peer: &Peer) -> Result<(), Error> {
-        let path = format!("/api/v1/admin/nodes/{}/drain", self.settings.node_id);
-        let answer = self.ask(Method::POST, &peer.address, &path).await?;
-        // Where people must sign in, the databases refuse each other too: no peer sends clients here.
-        if answer.status == StatusCode::UNAUTHORIZED && self.credentials.is_none() {
-            return Ok(());
-        }
-        let answer = answer.success()?;
-        let body = answer.json()?;
-        // The status alone says 200 also when nothing was done.
-        if body["success"] == true || self.is_unknown_at(peer).await.unwrap_or(false) {
-            Ok(())
-        } else {
-            Err(Error::SaidNo {
-                url: answer.url,
-                message: body["message"]
-                    .as_str()
-                    .unwrap_or("no reason given")
-                    .to_owned(),
-            })
-        }
-    }
-
-    /// Who does not know this node sends nobody to it, and has nothing to drain.
-    async fn is_unknown_at(&self, peer: &Peer) -> Result<bool, Error> {
-        let path = "/api/v1/cluster/info";
-        let info = self
-            .ask(Method::GET, &peer.address, path)
-            .await?
-            .success()?;
-        let is_itself = info.json()?["id"] == self.settings.node_id.as_str();
-        Ok(!is_itself && self.peer_view(peer).await?.is_none())
     }
 
     async fn ask(&self, method: Method, address: &str, path: &str) -> Result<Answer, Error> {
@@ -379,6 +353,7 @@ mod tests {
             authority: None,
             tls_name: None,
             rejoin_evidence: RejoinEvidence::Peers,
+            advertised: Default::default(),
         };
         let credentials = Credentials {
             username: "admin".to_owned(),

@@ -25,9 +25,6 @@ pub enum Error {
     BadSetting { setting: &'static str, why: String },
     #[error("adapter_cannot: this database does not {what}")]
     AdapterCannot { what: &'static str },
-    /// Some peers did not take the drain mark.
-    #[error("not every peer was told: {}", list(.0))]
-    Peers(Vec<(String, Box<Error>)>),
 }
 
 fn silence(source: &reqwest::Error) -> String {
@@ -35,10 +32,4 @@ fn silence(source: &reqwest::Error) -> String {
         true => "did not answer in time".to_owned(),
         false => format!("does not answer: {}", cause(source)),
     }
-}
-
-fn list(failed: &[(String, Box<Error>)]) -> String {
-    let each = failed.iter();
-    let each = each.map(|(name, error)| format!("{name}: {error}"));
-    each.collect::<Vec<_>>().join("; ")
 }

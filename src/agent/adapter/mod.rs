@@ -3,11 +3,14 @@
 
 pub mod aegis;
 mod call;
+mod data;
 mod error;
 pub mod http;
+mod json_summary;
 
 pub use aegis::Aegis;
 pub(in crate::agent) use call::client;
+pub use data::REPLICATED_MODEL;
 pub use error::Error;
 pub use http::Http;
 

@@ -1,14 +1,27 @@
 //! Effects on the database's data: they are copied, or put back, while it is down.
 
+use tokio_util::sync::CancellationToken;
+
 use super::Executor;
 use super::failures::{of_binary, of_data, of_process};
 use crate::agent::binary::start_lock;
 use crate::agent::files::off_runtime;
-use crate::agent::machine::{DataCopy, Failure, FailureKind, Restore, With};
+use crate::agent::machine::{DataCopy, DataEffect, Failure, FailureKind, Gave, Restore, With};
 use crate::agent::process::Running;
 use crate::base::digest::Digest;
 
 impl Executor {
+    pub(super) async fn run_data_effect(
+        &self,
+        effect: &DataEffect,
+        cancel: &CancellationToken,
+    ) -> Result<Gave, Failure> {
+        match &self.protector {
+            Some(protector) => protector.run(effect, cancel).await.map(Gave::Data),
+            None => Ok(Gave::Nothing),
+        }
+    }
+
     /// Found out while every node still serves.
     pub(super) async fn could_copy_data(&self) -> Result<(), Failure> {
         let Some(data) = self.places.data.clone() else {
@@ -91,12 +104,13 @@ impl Executor {
         with: With,
         copy: Option<&DataCopy>,
     ) -> Result<(), Failure> {
-        let Some(data) = self.places.data.clone() else {
+        let is_running = self.process.running().await.map_err(of_process)?.is_some();
+        if let Some(protector) = &self.protector {
+            protector.before_start(*digest, is_running).await?;
+        }
+        let Some(data) = self.places.data.clone().filter(|_| !is_running) else {
             return Ok(());
         };
-        if self.process.running().await.map_err(of_process)?.is_some() {
-            return Ok(());
-        }
         if let Some(copy) = copy {
             return data.copy(copy, &self.lock).await.map_err(of_data);
         }

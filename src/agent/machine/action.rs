@@ -3,6 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::data_checks::DataEffect;
 use crate::base::digest::Digest;
 use crate::base::duration::Millis;
 use crate::base::ids::{NodeName, PlanId};
@@ -106,6 +107,8 @@ pub enum Effect {
         restore: Option<Restore>,
         timeout: Millis,
     },
+    /// A step of the data checks. Gives `Gave::Data`.
+    Data(DataEffect),
     /// `Gave::Peers`.
     AskPeers { timeout: Millis },
     /// What the host's own file has run for the plan, and its checks, have nothing against what runs. `Lasting`: one says no;
@@ -167,6 +170,7 @@ impl Effect {
             Self::Stage { .. }
             | Self::CheckBackup { .. }
             | Self::Undrain
+            | Self::Data(_)
             | Self::BackUp { .. }
             | Self::Prepare { .. }
             | Self::RemovePrepared
@@ -191,6 +195,7 @@ impl Effect {
             Self::Swap { .. } => "swap",
             Self::Stop { .. } => "stop",
             Self::Start { .. } => "start",
+            Self::Data(effect) => effect.name(),
             Self::AskPeers { .. } => "ask_peers",
             Self::Check { .. } => "check",
         }

@@ -102,7 +102,10 @@ impl Turn<'_> {
 
     /// Usually there is nothing to do any more.
     pub fn backing_up(&mut self, work: &Work, probe: &HealthProbe) -> Flow {
-        match self.lay_out(work, probe) {
+        match self
+            .lay_out(work, probe)
+            .or_else(|| self.protect_data(work))
+        {
             Some(flow) => flow,
             None => self.enter(Step::Swapping),
         }

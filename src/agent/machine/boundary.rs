@@ -241,7 +241,13 @@ impl Work {
 
     /// Something must happen between stop and start: the others stop too, or the data are copied or restored.
     fn start_waits(&self) -> bool {
-        self.intent.hard_fork || self.copies().is_some() || self.intent.restore.is_some()
+        let protects = self
+            .protection
+            .is_some_and(|protection| protection.stays_down);
+        protects
+            || self.intent.hard_fork
+            || self.copies().is_some()
+            || self.intent.restore.is_some()
     }
 
     /// Never in the name of the release itself: its next start would take the copy for its own, and put it back.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::data_checks::DataOutcome;
 use crate::base::digest::Digest;
 use crate::base::ids::Generation;
 use crate::fleet::intent::{Intent, Permit};
@@ -151,6 +152,7 @@ pub enum Gave {
     /// node on its own clock, or `None` when it does not list it. Empty when there is no other healthy
     /// one, or the adapter has no peers to ask.
     Peers(BTreeMap<String, Option<u64>>),
+    Data(DataOutcome),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

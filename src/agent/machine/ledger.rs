@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::action::Effect;
+use super::data_checks::Protection;
 use super::input::{Failure, Process};
 use super::written::Copied;
 use crate::base::digest::Digest;
@@ -48,6 +49,15 @@ pub struct Ledger {
     pub unrestored: Option<Digest>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copied: Option<Copied>,
+    /// Replicated writes may be stored and waiting for a replay.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub holds_writes: bool,
+    /// The node has been out of rotation ever since its last inventory before a restart.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_quiesced: bool,
+    /// What the database lacked after its restart. It stays out of rotation while this is set.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub missing_data: Option<String>,
     /// The last binary that was seen healthy.
     pub good: Option<Binary>,
     /// It lies among the backups, whatever becomes of the installed file.
@@ -89,6 +99,9 @@ pub struct Work {
     /// What peers said while the database was down; their `last_seen` must grow from here.
     pub marks: Option<BTreeMap<String, Option<u64>>>,
     pub rejoin: Option<Rejoin>,
+    /// `None` until `DataEffect::Protect` has run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub protection: Option<Protection>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -178,6 +191,9 @@ impl Ledger {
             swapped: false,
             unrestored: None,
             copied: None,
+            holds_writes: false,
+            is_quiesced: false,
+            missing_data: None,
             good: None,
             kept: None,
             foreign: None,
@@ -198,6 +214,8 @@ impl Ledger {
             prepared: self.prepared,
             unrestored: self.unrestored,
             copied: self.copied,
+            holds_writes: self.holds_writes,
+            missing_data: self.missing_data,
             good: self.good,
             kept: self.kept,
             foreign: self.foreign,

@@ -34,7 +34,10 @@ mod putting_back;
 mod alone;
 mod restoring;
 
+mod data_checks;
+
 pub use action::{Action, DataCopy, Effect, Restore, Source, With};
+pub use data_checks::{DataEffect, DataOutcome, DataTask, Protection};
 pub use input::{
     Applied, Done, Failure, FailureKind, Gave, HealthProbe, Input, Managed, Now, Process,
 };

@@ -2,6 +2,7 @@
 //! generation is ever accepted, and never while an older one still acts.
 
 use super::action::{Action, Effect};
+use super::data_checks::DataEffect;
 use super::input::Applied;
 use super::ledger::{Alone, Ask, Owner, Phase, Work};
 use super::turn::Turn;
@@ -94,7 +95,9 @@ impl Turn<'_> {
         };
         let waits = matches!(
             flight.act,
-            Effect::Stage { .. } | Effect::WaitDrained { .. }
+            Effect::Stage { .. }
+                | Effect::WaitDrained { .. }
+                | Effect::Data(DataEffect::Rehearse(_))
         );
         let id = flight.id;
         if !waits || flight.owner != Owner::Work || self.memory.cancelled == Some(id) {
@@ -251,6 +254,7 @@ impl Work {
             ran: None,
             marks: None,
             rejoin: None,
+            protection: None,
         }
     }
 }

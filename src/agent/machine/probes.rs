@@ -194,6 +194,7 @@ impl Turn<'_> {
                     probe.database.installed = Some(*digest);
                 }
             }
+            (Effect::Data(effect), _) => self.data_effect_done(effect, gave),
             (Effect::Stop { .. }, _) => self.forget_process(),
             (Effect::Start { .. }, Gave::Started { process, digest }) => {
                 self.forget_process();

@@ -34,6 +34,9 @@ impl Turn<'_> {
         // Zero successes would be no check at all.
         let enough = deadlines.health_successes.max(1);
         if self.memory.good_probes >= enough {
+            if let Some(flow) = self.verify_data(work) {
+                return flow;
+            }
             // An undrain that fails is tried again when the others see it.
             let is_due = probe.serves_alone && work.failure.is_none();
             if is_due && !self.waits_for_others(work) {

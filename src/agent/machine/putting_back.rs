@@ -2,7 +2,8 @@
 //! outside any work nothing stays drained.
 
 use super::action::{Effect, Source};
-use super::input::{Failure, Gave, HealthProbe};
+use super::data_checks::DataEffect;
+use super::input::{Failure, FailureKind, Gave, HealthProbe};
 use super::ledger::{Owner, Phase, Work};
 use super::turn::{Flow, Turn};
 use super::work::already;
@@ -60,10 +61,15 @@ impl Turn<'_> {
                 Some(_) => self.run_for_work(Effect::RemovePrepared),
                 None => self.next_part(),
             },
-            part if part < UNDRAINED => match self.ledger.drained {
-                true => self.run_for_work(Effect::Undrain),
-                false => self.next_part(),
-            },
+            part if part < UNDRAINED && self.can_replay() => {
+                self.run_for_work(Effect::Data(DataEffect::Replay))
+            }
+            part if part < UNDRAINED => {
+                match self.ledger.drained && self.ledger.missing_data.is_none() {
+                    true => self.run_for_work(Effect::Undrain),
+                    false => self.next_part(),
+                }
+            }
             _ => self.out_again(work, answer),
         }
     }
@@ -162,8 +168,8 @@ impl Turn<'_> {
             return self.run(Owner::Tidying, Effect::RemovePrepared);
         }
         // It may be the last one on its release.
-        let is_kept_away = self.is_amid_cutover();
-        let tidy = !self.ledger.drained && self.ledger.ready;
+        let is_kept_away = self.is_amid_cutover() || self.ledger.missing_data.is_some();
+        let tidy = !self.ledger.drained && self.ledger.ready && !self.ledger.holds_writes;
         if is_kept_away || tidy || !probe.database.healthy {
             return self.keep_good(probe).unwrap_or(Flow::Wait);
         }
@@ -178,6 +184,9 @@ impl Turn<'_> {
         let answered = self.work().map_or(0, |work| work.since_ms);
         if failed && self.is_live() && self.elapsed(since.max(answered)) < AFTER_FAILURE.0 {
             return Flow::Wait;
+        }
+        if let Some(effect) = self.overdue_data_effect() {
+            return self.run(Owner::Tidying, Effect::Data(effect));
         }
         if self.ledger.drained {
             return self.run(Owner::Tidying, Effect::Undrain);
@@ -218,6 +227,11 @@ impl Turn<'_> {
     pub fn tidying_done(&mut self, act: &Effect, result: &Result<Gave, Failure>) {
         match (act, result) {
             (_, Ok(_)) => {}
+            (Effect::Data(DataEffect::Compare), Err(failure))
+                if failure.kind == FailureKind::Lasting =>
+            {
+                self.ledger.missing_data = Some(failure.detail.clone());
+            }
             // A full disk stays full for a while, and nothing waits for this.
             (Effect::BackUp { .. }, Err(_)) => {
                 self.memory.keep_at_ms = self.now.ms.saturating_add(KEEP_PACE.0);

@@ -39,6 +39,9 @@ impl Turn<'_> {
         match work.part {
             0 => self.preflight(work, probe, target, *allow_drift),
             part if part < LIES => self.fetch(work, target, url.as_ref(), *back_up_data),
+            LIES => self
+                .rehearse(work)
+                .unwrap_or_else(|| self.put_back_for(Answer::Staged)),
             _ => self.put_back_for(Answer::Staged),
         }
     }
@@ -95,10 +98,14 @@ impl Turn<'_> {
         };
         self.report(Report::Preflight { rollback_target });
         if work.intent.restart {
-            return self.put_back_for(Answer::Staged);
+            self.change(|work| work.part = LIES);
+            return Flow::Again;
         }
         if probe.serves(target) {
-            return self.put_back_for(Answer::AlreadyThere);
+            return match self.ledger.missing_data.clone() {
+                Some(detail) => self.fail(Step::Staging, Class::StagingFailed, detail),
+                None => self.put_back_for(Answer::AlreadyThere),
+            };
         }
         if seen.healthy && seen.digest == Some(target.digest) {
             let detail = format!("it runs this binary already, but {}", probe.describe());

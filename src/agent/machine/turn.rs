@@ -199,6 +199,8 @@ impl Turn<'_> {
     }
 
     pub fn set_ready(&mut self, ready: bool) {
+        let ready = ready && self.ledger.missing_data.is_none();
+        self.ledger.is_quiesced &= !ready;
         if self.ledger.ready != ready {
             self.ledger.ready = ready;
             if !ready {

@@ -2,6 +2,7 @@
 //! stand in `staging`, `approach` (before the boundary), `boundary` and `proof` (after it).
 
 use super::action::Effect;
+use super::data_checks::DataEffect;
 use super::input::{Failure, FailureKind, Gave, HealthProbe};
 use super::ledger::{Owner, Phase, Work};
 use super::permits::Permitted;
@@ -132,6 +133,9 @@ impl Turn<'_> {
     pub fn work_done(&mut self, act: &Effect, result: Result<Gave, Failure>) {
         match result {
             Ok(Gave::Peers(peers)) => self.peers_answered(peers),
+            // These are tracked in the ledger, not as parts of a step.
+            Ok(_) if matches!(act, Effect::Data(effect) if !matches!(effect, DataEffect::Rehearse(_))) =>
+                {}
             Ok(gave) => self.part_done(act, &gave),
             // Nothing was done, which a look shows: the part is still due.
             Err(failure)

@@ -124,6 +124,19 @@ impl Launch {
     }
 }
 
+/// The value of one of these flags, as `--flag value` or `--flag=value`.
+pub fn argument(arguments: &[String], names: &[&str]) -> Option<String> {
+    let pairs = arguments.iter().zip(arguments.iter().skip(1));
+    let apart = pairs
+        .filter(|(flag, _)| names.contains(&flag.as_str()))
+        .map(|(_, value)| value.clone());
+    let joined = arguments.iter().filter_map(|word| {
+        let (flag, value) = word.split_once('=')?;
+        names.contains(&flag).then(|| value.to_owned())
+    });
+    apart.chain(joined).next()
+}
+
 fn own_user() -> Option<u32> {
     Some(rustix::process::getuid().as_raw())
 }

@@ -59,6 +59,11 @@ pub trait ProcessManager: Send + Sync + 'static {
     /// A new process after a crash is its work, and nobody else's.
     fn restarts(&self) -> bool;
 
+    /// Whether the database gets its arguments and environment from our configuration.
+    fn uses_configured_launch(&self) -> bool {
+        false
+    }
+
     /// What it says of the database besides whether it runs. Asked with every look, so it must cost little.
     fn managed(&self) -> BoxFuture<'_, Managed>;
 

@@ -54,6 +54,10 @@ impl ProcessManager for Own {
         })
     }
 
+    fn uses_configured_launch(&self) -> bool {
+        true
+    }
+
     fn keeps_down(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async { Ok(()) })
     }

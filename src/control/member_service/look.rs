@@ -3,15 +3,18 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::MemberService;
 use crate::base::ids::{MemberId, NodeName};
+use crate::base::text::few;
+use crate::base::version::Cluster;
 use crate::control::peers::client;
 use crate::control::peers::wire::{self, HostCheck, HostCheckRequest};
 use crate::machine::state::State;
-use crate::plans::spec::Release;
+use crate::plans::spec::{Kind, Release, Spec};
 
 /// A preview answers a waiting person.
 const LOOK_TIMEOUT: Duration = Duration::from_secs(3);
@@ -23,6 +26,47 @@ impl MemberService {
         timeout(LOOK_TIMEOUT, self.local_host.look(ask, origins))
             .await
             .unwrap_or_default()
+    }
+
+    pub async fn data_cautions(&self) -> Vec<String> {
+        let cautions = timeout(LOOK_TIMEOUT, self.local_host.data_cautions()).await;
+        cautions.unwrap_or_default()
+    }
+
+    /// Collects the limits of the data checks from the plan's hosts, and groups equal ones.
+    pub(super) async fn data_cautions_everywhere(&self, state: &State, spec: &Spec) -> Vec<String> {
+        if spec.kind() == Kind::Drain {
+            return Vec::new();
+        }
+        if state.head.version < Cluster::SECOND {
+            return vec![
+                "data is not checked until you run `aegis-updates cluster finalize`".to_owned(),
+            ];
+        }
+        let peers = self.replica.member().peer_client();
+        let nodes = state.nodes.values();
+        let nodes = nodes.filter(|node| {
+            spec.nodes
+                .as_ref()
+                .is_none_or(|names| names.contains(&node.name))
+        });
+        let asked = nodes.map(async |node| {
+            let cautions: Vec<String> = match node.member == self.replica.me() {
+                true => self.data_cautions().await,
+                false => client::ask(&peers, node.member, wire::DATA_CAUTIONS, &(), LOOK_TIMEOUT)
+                    .await
+                    .unwrap_or_default(),
+            };
+            (node.name.as_str(), cautions)
+        });
+        let mut nodes_by_caution: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+        for (name, cautions) in join_all(asked).await {
+            for caution in cautions {
+                nodes_by_caution.entry(caution).or_default().push(name);
+            }
+        }
+        let line = |(caution, nodes): (String, Vec<&str>)| format!("on {}: {caution}", few(&nodes));
+        nodes_by_caution.into_iter().map(line).collect()
     }
 
     /// What every host sees of it; a host that does not answer is left out.

@@ -42,10 +42,15 @@ impl MemberService {
         }
         let (state, view) = self.heard().await;
         let mut preview = foreseen(&state, &view, &ask.spec);
-        let mut looks = match &ask.spec.release {
-            Some(release) => self.look_everywhere(&state, release).await,
-            None => BTreeMap::new(),
+        let looks = async {
+            match &ask.spec.release {
+                Some(release) => self.look_everywhere(&state, release).await,
+                None => BTreeMap::new(),
+            }
         };
+        let (mut looks, data) =
+            tokio::join!(looks, self.data_cautions_everywhere(&state, &ask.spec));
+        preview.cautions.extend(data);
         let lies_bytes = looks.values().find_map(|look| look.has_bytes);
         let mut wrong: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for (name, look) in &looks {

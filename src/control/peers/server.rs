@@ -78,6 +78,7 @@ async fn answer(
         wire::OWN_HOST => on(&body, async |()| member_service.own_word()).await,
         wire::PREVIEW => on(&body, async |ask| member_service.previewed(&ask).await).await,
         wire::LOOK => on(&body, |ask| member_service.look(ask)).await,
+        wire::DATA_CAUTIONS => on(&body, async |()| member_service.data_cautions().await).await,
         wire::LOG => on(&body, |lines| member_service.own_log(lines)).await,
         wire::AUTHORITY => on(&body, async |()| member_service.give_authority(from)).await,
         wire::CERTIFY => on(&body, async |ask| member_service.certify(from, &ask)).await,

@@ -29,6 +29,8 @@ pub const HOSTS: &str = "/peer/hosts";
 pub const OWN_HOST: &str = "/peer/own-host";
 pub const PREVIEW: &str = "/peer/preview";
 pub const LOOK: &str = "/peer/look";
+/// Since cluster version 2.
+pub const DATA_CAUTIONS: &str = "/peer/data-cautions";
 pub const LOG: &str = "/peer/log";
 pub const STEER: &str = "/peer/steer";
 pub const AUTHORITY: &str = "/peer/authority";

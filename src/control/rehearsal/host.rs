@@ -211,7 +211,10 @@ impl Stage {
         };
         let lacks = |what: &str| Failure::new(FailureKind::Lasting, what);
         match act {
-            Effect::WaitDrained { .. } | Effect::Flush { .. } | Effect::Check { .. } => {}
+            Effect::WaitDrained { .. }
+            | Effect::Flush { .. }
+            | Effect::Check { .. }
+            | Effect::Data(_) => {}
             Effect::Stage { target, .. } => drop(host.files.insert(target.digest)),
             Effect::CheckBackup { digest, .. } if !host.files.contains(digest) => {
                 return Err(lacks("no such backup"));

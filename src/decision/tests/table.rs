@@ -284,5 +284,7 @@ fn plan() -> Plan {
         past_no_return: false,
         back_by_hand: false,
         snapshot: None,
+        data: Default::default(),
+        rollback_data: Default::default(),
     }
 }

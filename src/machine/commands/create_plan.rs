@@ -1,6 +1,7 @@
 //! Writes a plan down. It waits as Pending until somebody executes it.
 
 use crate::base::limits::PENDING_PLANS_MAX;
+use crate::base::version::Cluster;
 use crate::machine::apply::Context;
 use crate::machine::approvals;
 use crate::machine::commands::{Apply, Class, Who};
@@ -15,6 +16,10 @@ use crate::plans::spec::{Kind, Spec, Until};
 pub use crate::plans::spec::Spec as CreatePlan;
 
 impl Apply for Spec {
+    fn since(&self) -> Cluster {
+        self.data.since()
+    }
+
     fn who(&self) -> Who<'_> {
         Who::Client
     }
@@ -29,6 +34,7 @@ impl Apply for Spec {
             nodes,
             strategy,
             drain_ms,
+            data,
         } = self;
         let strategy = strategy.clone().completed();
         let kind = self.kind();
@@ -53,6 +59,7 @@ impl Apply for Spec {
             nodes.clone(),
             strategy,
         );
+        state.plan_mut(id)?.data = Some(data.clone()).filter(|data| !data.is_default());
         if let Some(drain_ms) = drain_ms {
             let why = context.reason.map(str::to_owned);
             let until = Until {

@@ -8,6 +8,7 @@ use crate::fleet::node::{Node, Slot};
 use crate::journal::fact::Fact;
 use crate::machine::apply::Context;
 use crate::machine::commands::{Apply, Who};
+use crate::machine::data_checks;
 use crate::machine::edges::{move_node, progress, stale};
 use crate::machine::gates::{self, Seen};
 use crate::machine::refusal::Refusal;
@@ -57,10 +58,24 @@ impl Apply for Grant {
             Purpose::Rollback { .. } => plan.strategy.deadlines.for_rollback(),
         };
         let forward = plan.goes_forward();
-        let hard_fork = plan.strategy.hard_fork;
-        let hooks = plan.strategy.hooks.clone();
-        let restore = plan.restores(&self.node);
-        let restart = plan.kind == Kind::Restart;
+        let (run_ms, term) = (state.run_ms(), context.position.term);
+        let name = goal.name().to_owned();
+        let intent = Intent {
+            generation: self.after.next(),
+            plan: self.plan,
+            goal,
+            deadlines,
+            granted: Some(Granted {
+                term,
+                run_ms,
+                was_healthy,
+            }),
+            hard_fork: plan.strategy.hard_fork,
+            restart: plan.kind == Kind::Restart,
+            hooks: plan.strategy.hooks.clone(),
+            restore: plan.restores(&self.node),
+            data: data_checks::policy(plan, &self.node, !forward),
+        };
         move_node(
             state,
             context,
@@ -71,8 +86,6 @@ impl Apply for Grant {
                 false => status.grant_rollback(),
             },
         )?;
-        let (run_ms, term) = (state.run_ms(), context.position.term);
-        let name = goal.name().to_owned();
         let node = state.node_mut(&self.node)?;
         let first = node.slot.is_none();
         let slot = Slot {
@@ -84,22 +97,7 @@ impl Apply for Grant {
         node.slot.get_or_insert(slot);
         node.generation = node.generation.next();
         node.answered = None;
-        let granted = Granted {
-            term,
-            run_ms,
-            was_healthy,
-        };
-        node.intent = Some(Intent {
-            generation: node.generation,
-            plan: self.plan,
-            goal,
-            deadlines,
-            granted: Some(granted),
-            hard_fork,
-            restart,
-            hooks,
-            restore,
-        });
+        node.intent = Some(intent);
         context.facts.push(Fact::Granted {
             plan: self.plan,
             node: self.node.clone(),

@@ -15,6 +15,7 @@ use crate::machine::preference;
 use crate::machine::refusal::Refusal;
 use crate::machine::starting::no_live_plan;
 use crate::machine::state::{Reply, State};
+use crate::plans::data_policy::DataPolicy;
 use crate::plans::plan::{Plan, Scope};
 use crate::plans::window::Window;
 use crate::releases::quarantine::Quarantine;
@@ -42,7 +43,7 @@ impl Apply for LeaveRevoked {
         let due = due(state).filter(|(plan, _)| plan.id == self.plan);
         let (plan, nodes) = due.ok_or_else(|| stale("no release is to be left".to_owned()))?;
         let plan = plan.clone();
-        let reply = take_back(state, context, &plan, Some(&nodes))?;
+        let reply = take_back(state, context, &plan, Some(&nodes), &DataPolicy::recovery())?;
         let why = plan.release.as_ref().and_then(|release| {
             let known = state.quarantine.get(&release.sha256)?;
             Some(known.to_string())

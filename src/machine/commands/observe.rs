@@ -2,11 +2,13 @@
 
 use crate::base::failure::Class;
 use crate::base::ids::{NodeName, PlanId};
+use crate::base::version::Cluster;
 use crate::fleet::node::{Answered, Cutover, Node};
 use crate::fleet::observation::{Answer, Database, Notice, Observation, Report};
 use crate::journal::fact::Fact;
 use crate::machine::apply::Context;
 use crate::machine::commands::{Apply, Who};
+use crate::machine::data_checks;
 use crate::machine::edges::{fail, move_node, move_plan, progress};
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Reply, State};
@@ -17,6 +19,13 @@ use crate::plans::spec::{Binary, Kind};
 pub use crate::fleet::observation::Observation as Observe;
 
 impl Apply for Observation {
+    fn since(&self) -> Cluster {
+        match self.report {
+            Report::Data { .. } => Cluster::SECOND,
+            _ => Cluster::FIRST,
+        }
+    }
+
     fn who(&self) -> Who<'_> {
         Who::Host(&self.node)
     }
@@ -74,6 +83,9 @@ impl Apply for Observation {
                     )?;
                 }
                 free_slot(state, context, &seen.node, *acted)?;
+            }
+            (Report::Data { notes, pause }, Some(plan)) => {
+                data_checks::record(state, context, plan, &seen.node, notes, *pause)?;
             }
             (Report::Noticed(notice), _) => noticed(state, context, &seen.node, notice)?,
             _ => {}

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::base::ids::{NodeName, PlanId};
+use crate::base::version::Cluster;
 use crate::machine::apply::Context;
 use crate::machine::commands;
 use crate::machine::commands::{Apply, Who};
@@ -14,6 +15,7 @@ use crate::machine::refusal::Refusal;
 use crate::machine::request::check_budget;
 use crate::machine::starting::{add, apart, lead_to, ready_to_start, start};
 use crate::machine::state::{Reply, State};
+use crate::plans::data_policy::DataPolicy;
 use crate::plans::plan::{Direction, Plan, Scope, Status, Turn};
 use crate::plans::progress;
 use crate::plans::progress::Progress;
@@ -25,9 +27,15 @@ pub struct RollBackPlan {
     pub plan: PlanId,
     /// Only these of a final plan's nodes; `None`: all of them.
     pub nodes: Option<BTreeSet<NodeName>>,
+    #[serde(default, skip_serializing_if = "DataPolicy::is_default")]
+    pub data: DataPolicy,
 }
 
 impl Apply for RollBackPlan {
+    fn since(&self) -> Cluster {
+        self.data.since()
+    }
+
     fn who(&self) -> Who<'_> {
         Who::Client
     }
@@ -49,14 +57,15 @@ impl Apply for RollBackPlan {
         );
         match plan.status {
             Status::Pending => Err(wrong(id, &plan.status, "be taken back")),
-            Status::RollingBack if all => Ok(Reply::Unchanged),
+            Status::RollingBack if all && self.data.is_default() => Ok(Reply::Unchanged),
+            Status::RollingBack if all => self.record_policy(state),
             Status::Paused {
                 of: Direction::Back,
                 ..
             } if all => Err(wrong(id, &plan.status, "be taken back; resume it")),
             Status::InProgress | Status::Paused { .. } | Status::RollingBack if plan.can_turn() => {
                 turn_by_hand(state, context, id)?;
-                operator_changed(state, id)
+                self.record_policy(state)
             }
             Status::InProgress | Status::Paused { .. } | Status::RollingBack => Err(wrong(
                 id,
@@ -64,9 +73,17 @@ impl Apply for RollBackPlan {
                 "be taken back: it brings nothing new; cancel it",
             )),
             Status::Completed | Status::Failed | Status::RolledBack | Status::Cancelled => {
-                take_back(state, context, &plan, only)
+                take_back(state, context, &plan, only, &self.data)
             }
         }
+    }
+}
+
+impl RollBackPlan {
+    fn record_policy(&self, state: &mut State) -> Result<Reply, Refusal> {
+        let policy = Some(self.data.clone()).filter(|data| !data.is_default());
+        state.plan_mut(self.plan)?.rollback_data = policy;
+        operator_changed(state, self.plan)
     }
 }
 
@@ -96,6 +113,7 @@ pub fn take_back(
     context: &mut Context<'_>,
     old: &Plan,
     only: Option<&BTreeSet<NodeName>>,
+    data: &DataPolicy,
 ) -> Result<Reply, Refusal> {
     // It would bring the release again without anybody's approval, and without a copy of the data.
     if let Some(update) = old.takes_back {
@@ -106,6 +124,9 @@ pub fn take_back(
     let mut targets = targets(state, old);
     targets.retain(|name, _| only.is_none_or(|only| only.contains(name)));
     let (id, names) = add_way_back(state, context, old, targets)?;
+    if state.head.version >= Cluster::SECOND {
+        state.plan_mut(id)?.data = Some(data.clone());
+    }
     start(state, context, id, &names)?;
     Ok(Reply::Plan { id, revision: 1 })
 }

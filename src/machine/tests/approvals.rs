@@ -55,7 +55,13 @@ fn pending() -> Log {
 /// Signed with the key of this number, in this cluster.
 fn yes(log: &mut Log, name: &str, number: u8, cluster: &str) -> Result<Reply, Refusal> {
     let plan = log.state.plan(PLAN).unwrap();
-    let text = statement(cluster, PLAN, plan.revision, plan.release.as_ref().unwrap());
+    let text = statement(
+        cluster,
+        PLAN,
+        plan.revision,
+        plan.release.as_ref().unwrap(),
+        plan.data.as_ref(),
+    );
     let approve = ApprovePlan {
         plan: PLAN,
         revision: plan.revision,

@@ -45,8 +45,12 @@ fn waits_for_a_person(log: &mut Log, written: &str) {
         "{detail}"
     );
     let (plan, nodes) = (PLAN, None);
-    log.order(Command::RollBackPlan(RollBackPlan { plan, nodes }))
-        .unwrap();
+    log.order(Command::RollBackPlan(RollBackPlan {
+        plan,
+        nodes,
+        data: Default::default(),
+    }))
+    .unwrap();
     assert_eq!(log.status(), Status::RollingBack);
 }
 

@@ -73,7 +73,11 @@ fn whoever_is_done_or_needs_longer_says_so() {
 fn one_that_fails_ends_its_plan() {
     let mut log = drained();
     let (plan, nodes) = (PLAN, None);
-    let back = log.order(Command::RollBackPlan(RollBackPlan { plan, nodes }));
+    let back = log.order(Command::RollBackPlan(RollBackPlan {
+        plan,
+        nodes,
+        data: Default::default(),
+    }));
     assert!(matches!(back, Err(Refusal::WrongStatus { .. })), "{back:?}");
     let failed = Answer::Failed {
         step: Step::Draining,

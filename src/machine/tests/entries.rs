@@ -146,7 +146,11 @@ fn one_principal_has_a_share_of_the_keys_and_what_stops_a_plan_passes_without() 
     for stops in [
         Command::PausePlan(PausePlan { plan }),
         Command::CancelPlan(CancelPlan { plan }),
-        Command::RollBackPlan(RollBackPlan { plan, nodes }),
+        Command::RollBackPlan(RollBackPlan {
+            plan,
+            nodes,
+            data: Default::default(),
+        }),
     ] {
         let shown = format!("{stops:?}");
         let kept = log.state.requests.len();

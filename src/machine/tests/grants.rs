@@ -134,6 +134,7 @@ fn rollback() -> Command {
     Command::RollBackPlan(RollBackPlan {
         plan: PLAN,
         nodes: None,
+        data: Default::default(),
     })
 }
 

@@ -32,8 +32,12 @@ fn it_holds_up_what_goes_forward_for_its_time_and_no_longer() {
 fn the_way_back_stays_open() {
     let mut log = held();
     let (plan, nodes) = (PLAN, None);
-    log.order(Command::RollBackPlan(RollBackPlan { plan, nodes }))
-        .unwrap();
+    log.order(Command::RollBackPlan(RollBackPlan {
+        plan,
+        nodes,
+        data: Default::default(),
+    }))
+    .unwrap();
     log.lead(log.grant(2, Purpose::Rollback { marked: false }, &[]));
     log.permit(2, PermitKind::Drain).unwrap();
 }

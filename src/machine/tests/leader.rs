@@ -65,8 +65,12 @@ fn lose() -> Command {
 
 fn turn(log: &mut Log) {
     let (plan, nodes) = (PLAN, None);
-    log.order(Command::RollBackPlan(RollBackPlan { plan, nodes }))
-        .unwrap();
+    log.order(Command::RollBackPlan(RollBackPlan {
+        plan,
+        nodes,
+        data: Default::default(),
+    }))
+    .unwrap();
 }
 
 fn on_failure(on_node_failure: OnNodeFailure) -> Strategy {

@@ -162,7 +162,13 @@ fn the_first_report_of_a_node_is_no_change_since_the_preview() {
 #[test]
 fn the_way_back_is_open_until_the_first_restart_permit() {
     let plan = PLAN;
-    let back = || Command::from(RollBackPlan { plan, nodes: None });
+    let back = || {
+        Command::from(RollBackPlan {
+            plan,
+            nodes: None,
+            data: Default::default(),
+        })
+    };
     let refused = Some(Refusal::PastNoReturn { plan });
     let mut log = Log::rolling(3, Strategy::default());
     log.plan().release.as_mut().unwrap().irreversible = true;
@@ -229,6 +235,7 @@ fn no_other_plan_for_the_same_release_leads_back_either() {
     let back = RollBackPlan {
         plan: failed.id,
         nodes: None,
+        data: Default::default(),
     };
     assert_eq!(
         log.order(back.into()),

@@ -41,7 +41,15 @@ fn a_failure_takes_all_back_or_waits_for_a_person() {
     fails(&mut log, Class::HealthGateFailed);
     assert!(matches!(log.status(), Status::Paused { .. }));
     let (plan, nodes) = (PLAN, None);
-    log.order(RollBackPlan { plan, nodes }.into()).unwrap();
+    log.order(
+        RollBackPlan {
+            plan,
+            nodes,
+            data: Default::default(),
+        }
+        .into(),
+    )
+    .unwrap();
     assert_eq!(log.status(), Status::RollingBack);
 }
 

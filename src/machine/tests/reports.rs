@@ -29,8 +29,12 @@ fn going_back() -> Log {
     let mut log = Log::rolling(3, pausing());
     log.update(2);
     let (plan, nodes) = (PLAN, None);
-    log.order(Command::RollBackPlan(RollBackPlan { plan, nodes }))
-        .unwrap();
+    log.order(Command::RollBackPlan(RollBackPlan {
+        plan,
+        nodes,
+        data: Default::default(),
+    }))
+    .unwrap();
     let marked = false;
     log.lead(log.grant(2, Purpose::Rollback { marked }, &[]));
     log

@@ -43,7 +43,11 @@ fn every_node_is_led_to_what_it_runs() {
     }
     assert_eq!(log.status(), Status::Completed);
     let (plan, nodes) = (PLAN, None);
-    let back = log.order(Command::RollBackPlan(RollBackPlan { plan, nodes }));
+    let back = log.order(Command::RollBackPlan(RollBackPlan {
+        plan,
+        nodes,
+        data: Default::default(),
+    }));
     assert_eq!(back, Err(Refusal::NothingToRollBack { plan: PLAN }));
 }
 

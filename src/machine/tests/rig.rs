@@ -312,6 +312,7 @@ pub fn spec(strategy: Strategy) -> Spec {
         drain_ms: None,
         nodes: None,
         strategy,
+        data: Default::default(),
     }
 }
 

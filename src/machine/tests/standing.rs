@@ -40,6 +40,7 @@ fn forwards_and_back() {
     let back = Command::RollBackPlan(RollBackPlan {
         plan: PLAN,
         nodes: None,
+        data: Default::default(),
     });
     log.order(back).unwrap();
     assert_eq!(of(&log, 1..=3), (Coexisting, RollingBack));
@@ -74,7 +75,15 @@ fn cancel(log: &mut Log) {
 
 fn back(log: &mut Log) {
     let (plan, nodes) = (PLAN, None);
-    log.order(RollBackPlan { plan, nodes }.into()).unwrap();
+    log.order(
+        RollBackPlan {
+            plan,
+            nodes,
+            data: Default::default(),
+        }
+        .into(),
+    )
+    .unwrap();
 }
 
 /// Four nodes with that under way. Once the plan has begun n4 is updated; its database is down, so it says nothing of what

@@ -69,6 +69,7 @@ fn rollback(nodes: Option<&[u64]>) -> Command {
     Command::RollBackPlan(RollBackPlan {
         plan: PLAN,
         nodes: nodes.map(named),
+        data: Default::default(),
     })
 }
 
@@ -245,6 +246,7 @@ fn a_plan_that_ended_is_taken_back_by_one_of_its_own() {
     let of_rollback = log.order(Command::RollBackPlan(RollBackPlan {
         plan: PlanId(2),
         nodes: None,
+        data: Default::default(),
     }));
     assert!(is_wrong(of_rollback));
 }

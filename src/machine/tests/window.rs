@@ -56,8 +56,12 @@ fn it_waits_for_days_and_goes_back_at_any_hour() {
     log.lead(Command::Tick(Tick { previous_ms: 1 }));
     assert_eq!(log.status(), Status::InProgress);
     let (plan, nodes) = (PLAN, None);
-    log.order(Command::RollBackPlan(RollBackPlan { plan, nodes }))
-        .unwrap();
+    log.order(Command::RollBackPlan(RollBackPlan {
+        plan,
+        nodes,
+        data: Default::default(),
+    }))
+    .unwrap();
     log.lead(log.grant(2, Purpose::Rollback { marked: false }, &[]));
 }
 

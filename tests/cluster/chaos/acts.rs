@@ -223,7 +223,7 @@ fn effect(hosts: &mut Hosts, name: &NodeName, act: &Effect) -> Result<Gave, Fail
             ..
         } => swap(hosts, name, *digest, *not_after_ms),
         Effect::Start { digest, .. } => start(hosts, name, *digest),
-        Effect::Check { .. } => Ok(Gave::Nothing),
+        Effect::Check { .. } | Effect::Data(_) => Ok(Gave::Nothing),
         Effect::AskPeers { .. } => Ok(Gave::Peers(hosts.peers_of(name))),
         Effect::Stop { .. } | Effect::Stage { .. } => {
             unreachable!("they wait, and are done elsewhere")

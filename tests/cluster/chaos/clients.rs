@@ -99,7 +99,11 @@ impl Client {
         match last {
             Some(plan) if drawn < 20 && plan.status.is_final() => {
                 let (plan, nodes) = (plan.id, None);
-                let command = Command::RollBackPlan(RollBackPlan { plan, nodes });
+                let command = Command::RollBackPlan(RollBackPlan {
+                    plan,
+                    nodes,
+                    data: Default::default(),
+                });
                 self.say(plan, "rollback", command).await;
             }
             _ if state.plans.len() < PLANS_MAX => self.create().await,
@@ -120,6 +124,7 @@ impl Client {
             drain_ms: None,
             nodes: None,
             strategy: self.world.setting.strategy.clone(),
+            data: Default::default(),
         };
         self.say(PlanId(0), "create", Command::CreatePlan(spec))
             .await;
@@ -164,7 +169,11 @@ impl Client {
                 let nodes = None;
                 Some((
                     "rollback",
-                    Command::RollBackPlan(RollBackPlan { plan: id, nodes }),
+                    Command::RollBackPlan(RollBackPlan {
+                        plan: id,
+                        nodes,
+                        data: Default::default(),
+                    }),
                 ))
             }
             14..=21 => retry(plan),

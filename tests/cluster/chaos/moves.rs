@@ -113,7 +113,11 @@ impl Trouble {
             |plan: &&Plan| plan.status.is_live() || plan.nodes.values().any(|node| node.permitted);
         for plan in state.plans.values().rev().filter(changed) {
             let (plan, nodes) = (plan.id, None);
-            let command = Command::RollBackPlan(RollBackPlan { plan, nodes });
+            let command = Command::RollBackPlan(RollBackPlan {
+                plan,
+                nodes,
+                data: Default::default(),
+            });
             operator.say(plan, "rollback", command).await;
         }
     }

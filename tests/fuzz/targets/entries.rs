@@ -80,7 +80,11 @@ fn aftermath(mut state: State, moment: &Moment) -> Result<(), String> {
         Command::Tick(Tick { previous_ms: 1 }),
         Command::LoseQuorum(LoseQuorum { plan, lost }),
         Command::Tick(Tick { previous_ms: 1 }),
-        Command::RollBackPlan(RollBackPlan { plan, nodes: None }),
+        Command::RollBackPlan(RollBackPlan {
+            plan,
+            nodes: None,
+            data: Default::default(),
+        }),
         Command::OpenTerm(OpenTerm {
             idle_ms: Some(60_000),
         }),

@@ -228,7 +228,7 @@ impl Small {
                 let digest = *digest;
                 gave = Gave::Started { process, digest };
             }
-            Effect::Check { .. } => {}
+            Effect::Check { .. } | Effect::Data(_) => {}
             Effect::AskPeers { .. } => gave = Gave::Peers(heard),
         }
         self.served(seat);

@@ -236,6 +236,7 @@ impl Small {
             Trouble::Rollback => self.operator(Command::RollBackPlan(RollBackPlan {
                 plan: PLAN,
                 nodes: None,
+                data: Default::default(),
             })),
         }
     }

@@ -237,6 +237,7 @@ impl Small {
             drain_ms: None,
             nodes: Some([name(0), name(1)].into()),
             strategy: strategy(),
+            data: Default::default(),
         };
         self.append(admin.clone(), Command::CreatePlan(spec));
         let execute = Command::ExecutePlan(ExecutePlan {

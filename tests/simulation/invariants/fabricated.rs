@@ -293,6 +293,7 @@ fn i4_the_leaders_node_first_and_a_begin_of_another_term() {
             hooks: Vec::new(),
             restart: false,
             restore: None,
+            data: Default::default(),
         });
         let permitted = Fact::Permitted {
             node: name(2),

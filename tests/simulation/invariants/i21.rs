@@ -20,7 +20,7 @@ pub fn judge(step: &Step<'_>, orders: &Orders) -> Result<(), String> {
             older(step.after, *id)
         }
         (
-            Command::RollBackPlan(RollBackPlan { plan, nodes }),
+            Command::RollBackPlan(RollBackPlan { plan, nodes, .. }),
             Err(Refusal::NothingToRollBack { .. }),
         ) => {
             let plan = step.after.plans.get(plan);

@@ -30,7 +30,11 @@ fn a_node_whose_database_is_down_goes_back_with_the_others() {
             report: Report::Noticed(Notice::Changed),
         });
         assert_eq!(by(&mut state, node.member, down), Ok(()));
-        let back = Command::RollBackPlan(RollBackPlan { plan, nodes: None });
+        let back = Command::RollBackPlan(RollBackPlan {
+            plan,
+            nodes: None,
+            data: Default::default(),
+        });
         assert_eq!(by_the_leader(&mut state, back), Ok(()));
         let back = state.live_plan().expect("the rollback has begun");
         assert!(back.nodes.contains_key(&name), "{name} was left out");

@@ -26,6 +26,7 @@ fn asked(version: &str, allow_downgrade: bool) -> Command {
             allow_downgrade,
             ..Strategy::default()
         },
+        data: Default::default(),
     })
 }
 

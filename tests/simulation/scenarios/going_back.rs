@@ -29,7 +29,11 @@ fn turn(world: &mut World) {
     let plan = *world.oracle.state.plans.keys().next().expect("a plan");
     says(
         world,
-        Command::RollBackPlan(RollBackPlan { plan, nodes: None }),
+        Command::RollBackPlan(RollBackPlan {
+            plan,
+            nodes: None,
+            data: Default::default(),
+        }),
     );
 }
 

@@ -18,7 +18,11 @@ use crate::world::World;
 fn a_released_node_that_never_began_holds_up_no_rollback() {
     let (_, mut state, plan, node) = granted(|node| !node.permitted);
     released(&mut state, &node);
-    let back = Command::RollBackPlan(RollBackPlan { plan, nodes: None });
+    let back = Command::RollBackPlan(RollBackPlan {
+        plan,
+        nodes: None,
+        data: Default::default(),
+    });
     assert_eq!(by_the_leader(&mut state, back), Ok(()));
     assert_eq!(state.plans[&plan].status, Status::RolledBack);
 }

@@ -141,6 +141,7 @@ fn a_node_tried_again_goes_back_to_what_it_ran_before_the_plan() {
     let back = Command::RollBackPlan(RollBackPlan {
         plan: plan.id,
         nodes: None,
+        data: Default::default(),
     });
     assert_eq!(by_the_leader(&mut state, back), Ok(()));
     let grant = Command::Grant(Grant {
@@ -208,7 +209,11 @@ fn a_node_down_on_the_new_binary_that_was_to_be_tried_again_goes_back() {
     let retry = Command::RetryNode(RetryNode { plan, node });
     assert_eq!(by_the_leader(&mut state, retry), Ok(()));
     assert!(state.nodes[name].slot.is_some());
-    let back = Command::RollBackPlan(RollBackPlan { plan, nodes: None });
+    let back = Command::RollBackPlan(RollBackPlan {
+        plan,
+        nodes: None,
+        data: Default::default(),
+    });
     assert_eq!(by_the_leader(&mut state, back), Ok(()));
     let status = &state.plans[&plan].nodes[name].status;
     assert!(

@@ -99,6 +99,7 @@ fn asked_to_roll(world: &World) -> Vec<String> {
         drain_ms: None,
         nodes: None,
         strategy: Strategy::default(),
+        data: Default::default(),
     };
     let mut preview = foreseen(state, &view, &spec);
     let refused = preview.refused.take();

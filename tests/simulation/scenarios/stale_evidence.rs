@@ -39,7 +39,11 @@ fn turned(state: &State) -> State {
     let plan = state.live_plan().expect("it is live").id;
     by_the_leader(
         &mut state,
-        Command::RollBackPlan(RollBackPlan { plan, nodes: None }),
+        Command::RollBackPlan(RollBackPlan {
+            plan,
+            nodes: None,
+            data: Default::default(),
+        }),
     )
     .expect("a live plan turns");
     for node in state.nodes.values_mut() {

@@ -194,9 +194,13 @@ impl World {
                 not_after_ms,
                 locked,
             } => self.swap(id, *digest, *not_after_ms, *locked),
-            Effect::Stop { timeout, .. } => self.stop(id, timeout.0, ends),
+            Effect::Stop { timeout, .. } => {
+                self.judge_data(id, true);
+                self.stop(id, timeout.0, ends)
+            }
             Effect::Start { .. } => self.start(id, act),
             Effect::Check { hooks, .. } => self.check(id, hooks),
+            Effect::Data(effect) => self.data_effect(id, effect),
             Effect::AskPeers { .. } => Ok(Gave::Peers(self.peers_of(id))),
         }
     }

@@ -171,7 +171,13 @@ impl World {
         let (Some(cluster), Some(release)) = (cluster, &plan.release) else {
             return;
         };
-        let text = statement(&cluster.id, plan.id, plan.revision, release);
+        let text = statement(
+            &cluster.id,
+            plan.id,
+            plan.revision,
+            release,
+            plan.data.as_ref(),
+        );
         let approve = ApprovePlan {
             plan: plan.id,
             revision: plan.revision,

@@ -136,6 +136,7 @@ pub struct Host {
     pub form: u8,
     pub writes: u64,
     pub copies: Vec<Copied>,
+    pub data_checks: super::data_checks::DataChecks,
     pub process: Option<Process>,
     /// What `/ready` says to balancers.
     pub ready: bool,
@@ -161,6 +162,7 @@ impl Host {
             form: 0,
             writes: 0,
             copies: Vec::new(),
+            data_checks: Default::default(),
             process: None,
             ready: true,
             drained: false,

@@ -15,6 +15,7 @@ mod clients;
 mod clocks;
 mod colleagues;
 mod consensus;
+mod data_checks;
 mod database;
 mod forming;
 mod hearsay;

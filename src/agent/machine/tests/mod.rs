@@ -24,6 +24,7 @@ mod crashes;
 mod alone;
 
 mod data;
+mod data_checks;
 
 mod drain;
 

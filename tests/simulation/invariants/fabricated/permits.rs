@@ -44,6 +44,7 @@ fn granted(world: &World) -> (State, Permit) {
         hooks: Vec::new(),
         restart: false,
         restore: None,
+        data: Default::default(),
     });
     node.answered = None;
     let permit = Permit {
@@ -229,6 +230,7 @@ fn i21_a_downgrade_without_permission_and_a_way_back_that_is_refused_or_gone() {
     let back = Command::RollBackPlan(RollBackPlan {
         plan: id,
         nodes: None,
+        data: Default::default(),
     });
     let nothing = Err(Refusal::NothingToRollBack { plan: id });
     let old = ran.digest.unwrap();

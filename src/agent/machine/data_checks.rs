@@ -1,0 +1,212 @@
+//! Schedules the data checks within a node's update.
+//!
+//! ```text
+//! Staging     BackingUp              Restarting           Verifying
+//! Rehearse -> Protect             -> stop, copy, start -> Compare -> Replay -> back in rotation
+//!             (hold writes, count)                           |
+//!                                                            +-> less data: fail, stay drained
+//! ```
+//!
+//! The effects are implemented in `agent::protection`. An intent without a data policy skips them all.
+
+use serde::{Deserialize, Serialize};
+
+use super::action::Effect;
+use super::input::{FailureKind, Gave};
+use super::ledger::Work;
+use super::turn::{Flow, Turn};
+use crate::base::digest::Digest;
+use crate::base::duration::Millis;
+use crate::base::failure::Class;
+use crate::base::ids::Generation;
+use crate::fleet::intent::Goal;
+use crate::fleet::observation::Report;
+use crate::plans::data_policy::DataPolicy;
+use crate::plans::progress::Step;
+
+const RETRY_PAUSE: Millis = Millis(500);
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DataEffect {
+    /// Tries the target on a copy of the data. Fails if it would lose data that is not accepted.
+    Rehearse(DataTask),
+    /// Starts storing replicated writes and takes the inventory. In a rollback, also decides which
+    /// models to restore.
+    Protect(DataTask),
+    /// Takes the inventory again. A lasting failure means that data is missing.
+    Compare,
+    /// Delivers the stored writes and stops storing new ones.
+    Replay,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DataTask {
+    pub generation: Generation,
+    pub target: Digest,
+    pub is_rollback: bool,
+    /// The plan copies the whole data directory itself (`--back-up-data`).
+    pub copies_data: bool,
+    /// The node has been out of rotation ever since the previous restart began.
+    pub is_quiesced: bool,
+    pub policy: DataPolicy,
+    /// For a rehearsed binary to become healthy, and to exit.
+    pub start_timeout: Millis,
+    pub stop_timeout: Millis,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct DataOutcome {
+    /// Only `Protect` sets this.
+    pub protection: Protection,
+    /// Findings for the operator.
+    pub notes: Vec<String>,
+    /// Replicated writes were dropped.
+    pub pause: bool,
+}
+
+/// Which protections are in effect for one restart.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Protection {
+    /// An inventory was recorded, and the comparison is still due.
+    pub compares: bool,
+    /// The database must stay down while its data is copied or restored.
+    pub stays_down: bool,
+    pub holds_writes: bool,
+}
+
+impl DataEffect {
+    pub const fn name(&self) -> &'static str {
+        match self {
+            Self::Rehearse(_) => "rehearse",
+            Self::Protect(_) => "protect_data",
+            Self::Compare => "compare_data",
+            Self::Replay => "replay_writes",
+        }
+    }
+}
+
+impl Turn<'_> {
+    /// The last part of staging. Returns `None` if the plan has no data checks.
+    pub fn rehearse(&mut self, work: &Work) -> Option<Flow> {
+        let task = task(work, self.ledger.is_quiesced)?;
+        Some(match &work.failure {
+            Some(failure) => self.fail_act(Step::Staging, Class::StagingFailed, failure),
+            None => self.run_for_work(Effect::Data(DataEffect::Rehearse(task))),
+        })
+    }
+
+    /// The last part before the swap. Returns `None` when it is done.
+    pub fn protect_data(&mut self, work: &Work) -> Option<Flow> {
+        let task = task(work, self.ledger.is_quiesced).filter(|_| work.protection.is_none())?;
+        // Persisted first, so that a crash during the effect cannot leave writes stored for good.
+        self.ledger.holds_writes = true;
+        Some(self.run_for_work(Effect::Data(DataEffect::Protect(task))))
+    }
+
+    /// Runs when the restarted database is healthy. Returns `None` when clients may return.
+    pub fn verify_data(&mut self, work: &Work) -> Option<Flow> {
+        let compares = work
+            .protection
+            .is_some_and(|protection| protection.compares);
+        if !compares {
+            self.ledger.missing_data = None;
+            if !self.ledger.holds_writes {
+                return None;
+            }
+        }
+        let Some(failure) = &work.failure else {
+            let effect = if compares {
+                DataEffect::Compare
+            } else {
+                DataEffect::Replay
+            };
+            return Some(self.run_for_work(Effect::Data(effect)));
+        };
+        if compares && failure.kind == FailureKind::Lasting {
+            self.ledger.missing_data = Some(failure.detail.clone());
+            return Some(self.fail_act(Step::Verifying, Class::HealthGateFailed, failure));
+        }
+        let deadlines = &work.intent.deadlines;
+        if self.elapsed(work.since_ms) >= deadlines.verify.0.saturating_add(deadlines.backup.0) {
+            return Some(self.fail_act(Step::Verifying, Class::RejoinFailed, failure));
+        }
+        self.memory.retry_at_ms = self.now.ms.saturating_add(RETRY_PAUSE.0);
+        self.change(|work| work.failure = None);
+        Some(Flow::Again)
+    }
+
+    /// Whether stored writes can be delivered now. A database with missing data is about to be
+    /// rolled back, so its writes are kept for the binary that follows.
+    pub fn can_replay(&self) -> bool {
+        let probe = self.memory.probe.as_ref();
+        let is_healthy = probe.is_some_and(|probe| probe.database.healthy);
+        self.ledger.holds_writes && self.ledger.missing_data.is_none() && is_healthy
+    }
+
+    /// Returns what must still happen before a node whose update failed returns to rotation.
+    pub fn overdue_data_effect(&self) -> Option<DataEffect> {
+        let restarted = self.work().filter(|work| work.acted);
+        match restarted.and_then(|work| work.protection) {
+            Some(Protection { compares: true, .. }) => Some(DataEffect::Compare),
+            _ => self.ledger.holds_writes.then_some(DataEffect::Replay),
+        }
+    }
+
+    /// Records a data effect that succeeded.
+    pub fn data_effect_done(&mut self, effect: &DataEffect, gave: &Gave) {
+        let DataOutcome {
+            protection,
+            notes,
+            pause,
+        } = match gave {
+            Gave::Data(outcome) => outcome.clone(),
+            _ => DataOutcome::default(),
+        };
+        if pause || !notes.is_empty() {
+            self.report(Report::Data { notes, pause });
+        }
+        match effect {
+            DataEffect::Rehearse(_) => {}
+            DataEffect::Protect(_) => {
+                self.ledger.holds_writes = protection.holds_writes;
+                self.ledger.is_quiesced = protection.compares;
+                self.change(|work| work.protection = Some(protection));
+            }
+            DataEffect::Compare => {
+                self.ledger.missing_data = None;
+                self.change(|work| work.protection.get_or_insert_default().compares = false);
+            }
+            DataEffect::Replay => self.ledger.holds_writes = false,
+        }
+    }
+}
+
+fn task(work: &Work, is_quiesced: bool) -> Option<DataTask> {
+    let intent = &work.intent;
+    let (target, is_rollback, copies_data) = match &intent.goal {
+        Goal::Stage {
+            target,
+            url,
+            back_up_data,
+            ..
+        } => (target, url.is_none() && !intent.restart, *back_up_data),
+        Goal::Update {
+            target,
+            returns,
+            back_up_data,
+            ..
+        } => (target, *returns, *back_up_data),
+        Goal::Rollback { target, .. } => (target, true, false),
+        Goal::Drain | Goal::Revert => return None,
+    };
+    Some(DataTask {
+        generation: intent.generation,
+        target: target.digest,
+        is_rollback,
+        copies_data,
+        is_quiesced,
+        policy: intent.data.clone()?,
+        start_timeout: intent.deadlines.verify,
+        stop_timeout: intent.deadlines.stop,
+    })
+}

@@ -1,0 +1,342 @@
+//! The data checks around the real restart: the baseline before the stop, the copy and restore
+//! while the database is down, and the comparison after the start.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::copies::{self, Restore, Save};
+use super::helper::Job;
+use super::state::{Baseline, Restart, State};
+use super::verdict::{self, RollbackDecision};
+use super::{Protector, lasting, passing};
+use crate::agent::adapter::REPLICATED_MODEL;
+use crate::agent::inventory::{Inventory, Loss};
+use crate::agent::machine::{DataOutcome, DataTask, Failure, Protection};
+use crate::base::digest::Digest;
+
+/// Aegis retries an outgoing replicated write for 0.6 s. The node is sampled for longer than that
+/// before its stop, so those writes finish.
+const SETTLE: Duration = Duration::from_secs(1);
+/// Two rolls in a row can both be rolled back.
+const COPIES_KEPT: usize = 2;
+
+impl Protector {
+    pub(super) async fn protect(&self, task: &DataTask) -> Result<DataOutcome, String> {
+        let mut outcome = DataOutcome::default();
+        let mut is_recovery = task.policy.recovery;
+        match self
+            .prepare_restart(task, &mut outcome, &mut is_recovery)
+            .await
+        {
+            Err(why) if is_recovery => outcome.notes.push(format!("data checks incomplete: {why}")),
+            result => result?,
+        }
+        outcome.protection.holds_writes = self.load().await.is_ok_and(|state| state.hold.is_some());
+        Ok(outcome)
+    }
+
+    async fn prepare_restart(
+        &self,
+        task: &DataTask,
+        outcome: &mut DataOutcome,
+        is_recovery: &mut bool,
+    ) -> Result<(), String> {
+        let state = self.load().await?;
+        // After a failed update, the current binary's counts may already lack data.
+        let failed = state
+            .restart
+            .filter(|failed| task.is_rollback && task.is_quiesced && failed.is_started);
+        let live = if failed.is_none() {
+            self.observe().await?
+        } else {
+            None
+        };
+        let is_live = live.is_some();
+        let is_exact = is_live
+            || failed
+                .as_ref()
+                .is_some_and(|failed| failed.is_exact && state.hold.is_some() == self.is_holding());
+        let Some(mut baseline) = live
+            .or(failed.map(|failed| failed.baseline))
+            .or(state.last_known)
+        else {
+            return Ok(());
+        };
+        *is_recovery |= !is_live;
+        let mut task = task.clone();
+        task.policy.recovery = *is_recovery;
+        outcome
+            .notes
+            .extend(self.hold_writes(&task, &baseline).await?);
+        if is_live {
+            (baseline.inventory, baseline.busy) = self.sample(SETTLE).await;
+        }
+        if baseline.replicates && !self.is_holding() {
+            baseline.busy.insert(REPLICATED_MODEL.to_owned());
+        }
+        let mut restart = Restart {
+            restore: (!task.is_rollback).then(BTreeSet::new),
+            files_done: task.copies_data || self.data_dir_of(&baseline.launch).is_none(),
+            task,
+            baseline,
+            is_exact,
+            is_started: false,
+        };
+        if restart.task.is_rollback {
+            self.decide_rollback(&mut restart, is_live, &mut outcome.notes)
+                .await?;
+        }
+        let can_stay_down = self.process.keeps_down().await.is_ok();
+        outcome.protection = Protection {
+            compares: true,
+            stays_down: can_stay_down && !restart.files_done,
+            holds_writes: false,
+        };
+        self.update(|state| state.restart = Some(restart.clone()))
+            .await?;
+        // This process manager restarts the database at once, so the drained node is copied now.
+        if !can_stay_down && is_live && !restart.files_done {
+            self.copy_and_restore(restart).await?;
+        }
+        Ok(())
+    }
+
+    /// Leaves `restore` undecided for an unhealthy database. `before_start` decides once it is down.
+    async fn decide_rollback(
+        &self,
+        restart: &mut Restart,
+        is_live: bool,
+        notes: &mut Vec<String>,
+    ) -> Result<(), String> {
+        let Restart { task, baseline, .. } = restart;
+        if self.restores_whole_directory(task.target).await {
+            baseline.inventory = Inventory::default();
+            restart.files_done = true;
+        } else if is_live && task.policy.skip_rehearsal {
+            restart.restore = Some(BTreeSet::new());
+        } else if is_live {
+            let decision = match self.rehearse_rollback(task, baseline).await {
+                Err(why) if task.policy.recovery => RollbackDecision {
+                    restore: BTreeSet::new(),
+                    notes: vec![format!("data checks incomplete: {why}")],
+                },
+                decided => decided?,
+            };
+            notes.extend(decision.notes);
+            restart.restore = Some(decision.restore);
+        }
+        Ok(())
+    }
+
+    /// Copies and restores data while the database is down. Safe to repeat.
+    pub async fn before_start(&self, binary: Digest, is_running: bool) -> Result<(), Failure> {
+        // An unreadable state fails the data effects, and must not keep the database down as well.
+        let Some(mut restart) = self.load().await.unwrap_or_default().restart else {
+            return Ok(());
+        };
+        if binary != restart.task.target {
+            if binary != restart.baseline.binary || restart.task.is_rollback || !restart.is_started
+            {
+                return Ok(());
+            }
+            // A host that lost contact with the cluster is rolling back by itself.
+            restart.task.target = binary;
+            restart.task.is_rollback = true;
+            restart.task.policy.recovery = true;
+            restart.files_done = self.restores_whole_directory(binary).await;
+            restart.restore = None;
+        }
+        let is_recovery = restart.task.policy.recovery;
+        restart.is_started = true;
+        let prepared = match restart.files_done || is_running {
+            true => self.update(|state| state.restart = Some(restart)).await,
+            false => self.copy_and_restore(restart).await,
+        };
+        match prepared {
+            Err(why) if is_recovery => {
+                tracing::error!(
+                    why,
+                    "starting the database without a copy or restore of its data"
+                );
+                let note = format!("data was not copied or restored: {why}");
+                // A full disk must not keep the database down.
+                let _ = self.update(|state| state.notes.push(note)).await;
+                Ok(())
+            }
+            result => result.map_err(lasting),
+        }
+    }
+
+    async fn copy_and_restore(&self, mut restart: Restart) -> Result<(), String> {
+        let data_dir = self
+            .data_dir_of(&restart.baseline.launch)
+            .ok_or("the data directory is unknown")?;
+        if restart.restore.is_none() {
+            let decided = self
+                .plan_recovery(&restart.task, &restart.baseline, restart.is_exact)
+                .await;
+            let decision = decided.unwrap_or_else(|why| RollbackDecision {
+                restore: BTreeSet::new(),
+                notes: vec![format!("data checks incomplete: {why}")],
+            });
+            restart.restore = Some(decision.restore);
+            self.update(|state| {
+                state.restart = Some(restart.clone());
+                state.notes.extend(decision.notes);
+            })
+            .await?;
+        }
+        let Restart { task, baseline, .. } = &restart;
+        let models = restart.restore.clone().unwrap_or_default();
+        let mut kept = self.load().await?.copies;
+        if !task.is_rollback {
+            kept.retain(|copy| copy.binary != baseline.binary);
+            kept.push(baseline.clone());
+            kept.drain(..kept.len().saturating_sub(COPIES_KEPT));
+        }
+        let files = models
+            .iter()
+            .flat_map(|model| self.adapter.model_files(model));
+        let save = Save {
+            name: if task.is_rollback {
+                copies::NEWER.to_owned()
+            } else {
+                baseline.binary.to_string()
+            },
+            id: format!("{}-{}", task.generation, task.target),
+            keep: kept.iter().map(|copy| copy.binary).collect(),
+            restore: Restore {
+                from: task.target,
+                files: files.collect(),
+            },
+            data_dir: data_dir.clone(),
+        };
+        self.helper.run::<()>(Job::Save(save)).await?;
+        let newer = data_dir.join(copies::DIRECTORY).join(copies::NEWER);
+        let restored = |model| {
+            format!(
+                "restored {model} from before the roll; the newer files are in {}",
+                newer.display()
+            )
+        };
+        restart.files_done = true;
+        self.update(|state| {
+            state.notes.extend(models.iter().map(restored));
+            (state.copies, state.restart) = (kept, Some(restart));
+        })
+        .await
+    }
+
+    pub(super) async fn compare(&self) -> Result<DataOutcome, Failure> {
+        let state = self.load().await.map_err(passing)?;
+        let mut notes = state.notes.clone();
+        let after = self.observe().await.map_err(passing)?;
+        if let Some(restart) = &state.restart {
+            notes.extend(self.find_losses(restart, &state, after.as_ref()).await?);
+        }
+        self.update(|state| {
+            state.restart = None;
+            state.notes.clear();
+            state.last_known = after.or(state.last_known.take());
+        })
+        .await
+        .map_err(passing)?;
+        Ok(DataOutcome {
+            notes,
+            ..DataOutcome::default()
+        })
+    }
+
+    async fn find_losses(
+        &self,
+        restart: &Restart,
+        state: &State,
+        after: Option<&Baseline>,
+    ) -> Result<Vec<String>, Failure> {
+        let Restart { task, baseline, .. } = restart;
+        let restored = restart.restore.clone().unwrap_or_default();
+        let (expected, mut busy) = expected(baseline, &restored, state.copy_of(task.target));
+        if after.is_some_and(|after| expected.losses(&after.inventory).is_empty()) {
+            return Ok(Vec::new());
+        }
+        let (inventory, changing) = self.sample(SETTLE).await;
+        if !self.adapter.health().await.healthy {
+            return Err(passing(
+                "the database became unhealthy while it was counted".to_owned(),
+            ));
+        }
+        busy.extend(changing);
+        if baseline.replicates && !self.is_holding() {
+            busy.insert(REPLICATED_MODEL.to_owned());
+        }
+        let is_accepted =
+            |loss: &Loss| task.policy.accepts(&loss.model) && !restored.contains(&loss.model);
+        let (accepted, mut losses): (Vec<_>, Vec<_>) = expected
+            .losses(&inventory)
+            .into_iter()
+            .partition(is_accepted);
+        let mut notes: Vec<_> = accepted
+            .iter()
+            .map(|loss| format!("accepted loss of {loss}"))
+            .collect();
+        if task.policy.recovery {
+            notes.extend(
+                losses
+                    .iter()
+                    .map(|loss| format!("less data than at the last count: {loss}")),
+            );
+            return Ok(notes);
+        }
+        // Clients that bypass the balancer may be deleting. The saved copy shows what the binary does.
+        let is_doubtful = |loss: &mut Loss| busy.contains(&loss.model) && loss.error.is_none();
+        let doubtful: Vec<_> = losses.extract_if(.., is_doubtful).collect();
+        if !doubtful.is_empty() {
+            let confirmed = match after.filter(|_| !task.is_rollback && !task.policy.skip_rehearsal)
+            {
+                Some(after) => self.losses_on_saved_copy(task, baseline, after).await.ok(),
+                None => None,
+            };
+            for loss in doubtful {
+                match &confirmed {
+                    Some(confirmed) => {
+                        losses.extend(confirmed.iter().find(|it| it.model == loss.model).cloned())
+                    }
+                    None if loss.emptied => losses.push(loss),
+                    None => notes.push(format!(
+                        "fewer records while clients were changing them: {loss}"
+                    )),
+                }
+            }
+        }
+        match losses.is_empty() {
+            true => Ok(notes),
+            false => Err(lasting(format!(
+                "data is missing after the restart ({})",
+                verdict::list(&losses)
+            ))),
+        }
+    }
+}
+
+/// Returns the inventory that the restarted database should have, and the models that were busy.
+fn expected(
+    baseline: &Baseline,
+    restored: &BTreeSet<String>,
+    copy: Option<&Baseline>,
+) -> (Inventory, BTreeSet<String>) {
+    let (mut inventory, mut busy) = (baseline.inventory.clone(), baseline.busy.clone());
+    for model in restored {
+        inventory.0.remove(model);
+        // Approximate counts from the time of the roll may have expired entirely.
+        if let Some(copy) = copy.filter(|copy| !copy.inventory.is_approximate(model)) {
+            inventory.0.extend(
+                copy.inventory
+                    .0
+                    .get(model)
+                    .map(|count| (model.clone(), count.clone())),
+            );
+            busy.extend(copy.busy.get(model).cloned());
+        }
+    }
+    (inventory, busy)
+}

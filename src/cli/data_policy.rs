@@ -1,0 +1,71 @@
+//! The flags that relax the data checks, and the notes that the checks leave in a plan.
+
+use std::collections::BTreeMap;
+
+use clap::Args;
+
+use super::exit::Exit;
+use super::status::{WIDTH, wrapped};
+use super::{Done, Session, roll, watch};
+use crate::api::plan::{Plan, PlanStatus};
+use crate::api::plans::{CreatePlan, RollBack};
+use crate::base::text::few;
+
+#[derive(Debug, Clone, Default, Args)]
+pub struct DataArgs {
+    /// Proceed even if data in these models would be lost: sql, keys, documents, timeseries, graph, vault or
+    /// replicated-writes
+    #[arg(long, value_name = "MODEL", value_delimiter = ',')]
+    accept_loss: Vec<String>,
+    /// Do not try the binary on a copy of the data first. Each node is still checked after its restart
+    #[arg(long)]
+    skip_rehearsal: bool,
+}
+
+impl DataArgs {
+    pub fn apply_to(self, plan: CreatePlan) -> CreatePlan {
+        CreatePlan {
+            accept_loss: self.accept_loss,
+            skip_rehearsal: self.skip_rehearsal,
+            ..plan
+        }
+    }
+
+    pub fn rollback(self) -> RollBack {
+        RollBack {
+            nodes: None,
+            accept_loss: self.accept_loss,
+            skip_rehearsal: self.skip_rehearsal,
+        }
+    }
+}
+
+/// `plan preview --rehearse`: runs a plan that ends after the rehearsal.
+pub async fn rehearse(session: &Session, mut body: CreatePlan) -> Done {
+    body.rehearse_only = true;
+    let preview = super::preview::shown(session, &body).await?;
+    if !preview.ready {
+        return Ok(Exit::Refused);
+    }
+    match roll::create_and_execute(session, body, &preview, false).await? {
+        Some(id) => watch::watch(session, &id, PlanStatus::Cancelled).await,
+        None => Ok(Exit::NeedsOperator),
+    }
+}
+
+/// Returns each note once, with the nodes that reported it.
+pub fn notes(plan: &Plan) -> Vec<String> {
+    let mut nodes_by_note: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for node in &plan.nodes {
+        for note in &node.data_notes {
+            nodes_by_note
+                .entry(note)
+                .or_default()
+                .push(node.node.as_str());
+        }
+    }
+    let lines = |(note, nodes): (&&str, &Vec<&str>)| {
+        wrapped(&format!("Data on {}: {note}", few(nodes)), WIDTH, "    ")
+    };
+    nodes_by_note.iter().flat_map(lines).collect()
+}

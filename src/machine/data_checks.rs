@@ -1,0 +1,74 @@
+//! The replicated side of the data checks: which policy a host applies, and what it reports.
+
+use super::apply::Context;
+use super::edges::move_plan;
+use super::refusal::Refusal;
+use super::state::State;
+use crate::base::ids::{NodeName, PlanId};
+use crate::plans::data_policy::DataPolicy;
+use crate::plans::plan::{Plan, Status};
+
+/// Notes stay in the replicated state for as long as the plan does.
+const NOTES_MAX: usize = 16;
+const NOTE_CHARS_MAX: usize = 400;
+
+/// Returns the policy for a node's next intent, or `None` if its data is not checked.
+pub fn policy(plan: &Plan, node: &NodeName, is_rolled_back: bool) -> Option<DataPolicy> {
+    // Restoring a database backup discards data on purpose.
+    let policy = plan
+        .data
+        .as_ref()
+        .filter(|_| plan.restores(node).is_none())?;
+    Some(match (is_rolled_back, plan.back_by_hand) {
+        (false, _) => policy.clone(),
+        // A loss that was accepted for the roll is not accepted for its rollback.
+        (true, true) => plan.rollback_data.clone().unwrap_or_default(),
+        (true, false) => DataPolicy::recovery(),
+    })
+}
+
+/// Records a host's findings, and pauses the plan if replicated writes were dropped.
+pub fn record(
+    state: &mut State,
+    context: &mut Context<'_>,
+    id: PlanId,
+    node: &NodeName,
+    notes: &[String],
+    pause: bool,
+) -> Result<(), Refusal> {
+    let plan = state.plan_mut(id)?;
+    if let Some(progress) = plan.nodes.get_mut(node) {
+        for note in notes {
+            let note: String = note.chars().take(NOTE_CHARS_MAX).collect();
+            if !progress.data_notes.contains(&note) {
+                progress.data_notes.push(note);
+            }
+        }
+        let excess = progress.data_notes.len().saturating_sub(NOTES_MAX);
+        progress.data_notes.drain(..excess);
+    }
+    if !(pause && plan.goes_forward() && plan.can_turn()) {
+        return Ok(());
+    }
+    move_plan(state, context, id, |plan| {
+        plan.pause(false)?;
+        plan.detail = Some(format!(
+            "{node} is missing replicated writes, because its write store was full"
+        ));
+        Ok(())
+    })
+}
+
+/// Ends a rehearsal-only plan in the entry that stages its last node, before any grant is possible.
+pub fn end_rehearsal(state: &mut State, _: &mut Context<'_>, plan: &Plan) -> Result<(), Refusal> {
+    let is_rehearsal = plan
+        .data
+        .as_ref()
+        .is_some_and(|policy| policy.rehearse_only);
+    if is_rehearsal && plan.status == Status::InProgress && plan.all_staged() {
+        let plan = state.plan_mut(plan.id)?;
+        plan.cancelling = true;
+        plan.detail = Some("the rehearsal has finished, and no node was restarted".to_owned());
+    }
+    Ok(())
+}

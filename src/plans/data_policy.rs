@@ -1,0 +1,89 @@
+//! What an operator allows a plan to do to the database's data.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::base::version::Cluster;
+
+/// Stands for the writes that peers replicate to a node while it is down. It is accepted like a
+/// data model, on hosts that cannot store those writes.
+pub const REPLICATED_WRITES: &str = "replicated-writes";
+
+const MODELS_MAX: usize = 32;
+const MODEL_NAME_MAX: usize = 40;
+
+/// The default runs every check and accepts no loss.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct DataPolicy {
+    /// Data models in which a loss does not stop the plan.
+    pub accept_loss: BTreeSet<String>,
+    /// The release is not tried on a copy of the data first.
+    pub skip_rehearsal: bool,
+    /// The plan ends after the rehearsal and restarts no node.
+    pub rehearse_only: bool,
+    /// The rollback is automatic, so losses are reported and never block it.
+    pub recovery: bool,
+}
+
+impl DataPolicy {
+    /// Validates an operator's request.
+    pub fn new(accept_loss: &[String], skip_rehearsal: bool) -> Result<Self, String> {
+        if accept_loss.len() > MODELS_MAX {
+            return Err(format!("`accept_loss` takes at most {MODELS_MAX} models"));
+        }
+        if !accept_loss.iter().all(|model| is_model_name(model)) {
+            return Err(format!(
+                "`accept_loss` takes names of data models, such as vault or documents: up to \
+                 {MODEL_NAME_MAX} lowercase letters, digits, dashes and underscores"
+            ));
+        }
+        Ok(Self {
+            accept_loss: accept_loss.iter().cloned().collect(),
+            skip_rehearsal,
+            ..Self::default()
+        })
+    }
+
+    pub fn recovery() -> Self {
+        Self {
+            recovery: true,
+            ..Self::default()
+        }
+    }
+
+    pub fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// The first cluster version in which a command may carry this policy.
+    pub fn since(&self) -> Cluster {
+        if self.is_default() {
+            Cluster::FIRST
+        } else {
+            Cluster::SECOND
+        }
+    }
+
+    pub fn accepts(&self, model: &str) -> bool {
+        self.accept_loss.contains(model)
+    }
+
+    /// One line per deviation from the default. Approvers sign these lines.
+    pub fn lines(&self) -> Vec<String> {
+        let accepted = self.accept_loss.iter();
+        let mut lines: Vec<_> = accepted
+            .map(|model| format!("accept-loss {model}"))
+            .collect();
+        lines.extend(self.skip_rehearsal.then(|| "skip-rehearsal".to_owned()));
+        lines.extend(self.rehearse_only.then(|| "rehearse-only".to_owned()));
+        lines
+    }
+}
+
+pub fn is_model_name(name: &str) -> bool {
+    let is_allowed = |byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_');
+    (1..=MODEL_NAME_MAX).contains(&name.len()) && name.bytes().all(is_allowed)
+}
