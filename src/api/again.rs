@@ -21,6 +21,7 @@ impl CreatePlan {
             back_up_data: plan.back_up_data,
             accept_loss: data.accept_loss.into_iter().collect(),
             skip_rehearsal: data.skip_rehearsal,
+            rehearse_only: data.rehearse_only,
             irreversible: plan.point_of_no_return.is_some(),
             strategy: Some(given(&plan.strategy)),
             ..Self::of(Kind::Update)

@@ -437,7 +437,11 @@ impl NotBegun {
 
 impl NewestUpdate {
     fn of(plan: &Plan, state: &State, wall_ms: u64) -> Self {
-        let took_back = |other: &&Plan| other.takes_back == Some(plan.id);
+        // A rollback that was refused in its rehearsal has changed nothing.
+        let was_refused = |other: &Plan| {
+            other.status == Status::Failed && other.nodes.values().all(|node| !node.permitted)
+        };
+        let took_back = |other: &&Plan| other.takes_back == Some(plan.id) && !was_refused(other);
         let taken_back_by = state.plans.values().rev().find(took_back);
         let turned = matches!(plan.status, Status::RollingBack | Status::RolledBack);
         let back: Vec<NodeName> = targets(state, plan).into_keys().collect();

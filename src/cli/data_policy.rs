@@ -23,12 +23,10 @@ pub struct DataArgs {
 }
 
 impl DataArgs {
-    pub fn apply_to(self, plan: CreatePlan) -> CreatePlan {
-        CreatePlan {
-            accept_loss: self.accept_loss,
-            skip_rehearsal: self.skip_rehearsal,
-            ..plan
-        }
+    pub fn apply_to(self, mut plan: CreatePlan) -> CreatePlan {
+        plan.accept_loss.extend(self.accept_loss);
+        plan.skip_rehearsal |= self.skip_rehearsal;
+        plan
     }
 
     pub fn rollback(self) -> RollBack {

@@ -116,6 +116,8 @@ pub enum PlanVerb {
     Continue {
         /// The newest where absent
         plan: Option<String>,
+        #[command(flatten)]
+        data: DataArgs,
     },
     /// Cancel a plan, and roll another release to its nodes, in the same way unless you say otherwise
     Supersede {
@@ -124,7 +126,11 @@ pub enum PlanVerb {
         release: Box<Release>,
     },
     /// Take back what a plan did: every node returns to what it ran before
-    Rollback { plan: String },
+    Rollback {
+        plan: String,
+        #[command(flatten)]
+        data: DataArgs,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -222,11 +228,11 @@ pub async fn run(session: &Session, Verbs::Plan(verb): Verbs) -> Done {
             let path = format!("/plans/{plan}/cancel");
             watch::act(session, &path, &Nothing {}, |_| PlanStatus::Cancelled).await
         }
-        PlanVerb::Continue { plan } => roll::go_on(session, &meant(session, plan).await?).await,
-        PlanVerb::Supersede { plan, release } => roll::supersede(session, plan, *release).await,
-        PlanVerb::Rollback { plan } => {
-            rollback::rollback(session, Some(plan), DataArgs::default()).await
+        PlanVerb::Continue { plan, data } => {
+            roll::go_on(session, &meant(session, plan).await?, data).await
         }
+        PlanVerb::Supersede { plan, release } => roll::supersede(session, plan, *release).await,
+        PlanVerb::Rollback { plan, data } => rollback::rollback(session, Some(plan), data).await,
     }
 }
 

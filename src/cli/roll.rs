@@ -158,14 +158,14 @@ async fn check_successor(
 }
 
 /// An update that has ended is rolled again as it was asked for. Nodes that run its release are left alone.
-pub(super) async fn go_on(session: &Session, id: &str) -> Done {
+pub(super) async fn go_on(session: &Session, id: &str, data: DataArgs) -> Done {
     let ShownPlan { plan, .. } = session.client.get(&format!("/plans/{id}")).await?;
     if plan.kind != Kind::Update || plan.ended_at.is_none() {
         return Err(Failure::usage(format!(
             "{id} is no update that has ended; a paused plan goes on with `aegis-updates plan resume`"
         )));
     }
-    update(session, CreatePlan::again(plan), false).await
+    update(session, data.apply_to(CreatePlan::again(plan)), false).await
 }
 
 async fn update(session: &Session, body: CreatePlan, detach: bool) -> Done {

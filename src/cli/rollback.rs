@@ -30,7 +30,7 @@ pub struct RollbackArgs {
     /// The newest update where absent
     plan: Option<String>,
     /// The data go back too, to the backups of `roll --snapshot`: what was written since is lost
-    #[arg(long)]
+    #[arg(long, conflicts_with_all = ["accept_loss", "skip_rehearsal"])]
     restore: bool,
     #[command(flatten)]
     data: DataArgs,

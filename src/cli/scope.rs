@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use clap::Subcommand;
 
 use super::args::Format;
+use super::data_policy::DataArgs;
 use super::exit::{Exit, Failure};
 use super::output::{self, Column, columns};
 use super::roll::{self, RollArgs};
@@ -60,7 +61,11 @@ pub enum ScopeVerb {
         key: PathBuf,
     },
     /// Take its newest update back
-    Rollback { name: NodeName },
+    Rollback {
+        name: NodeName,
+        #[command(flatten)]
+        data: DataArgs,
+    },
     /// Which hosts were cut off during its newest update, and for how long
     Partitions { name: NodeName },
     /// Let its nodes be like all others
@@ -92,7 +97,7 @@ pub async fn run(session: &Session, Verbs::Scope(verb): Verbs) -> Done {
         }
         ScopeVerb::Cutover { name, roll } => return roll::of_scope(session, name, *roll).await,
         ScopeVerb::Approve { name, key } => return approve(session, &name, &key).await,
-        ScopeVerb::Rollback { name } => return take_back(session, &name).await,
+        ScopeVerb::Rollback { name, data } => return take_back(session, &name, data).await,
         ScopeVerb::Partitions { name } => partitions(session, &name).await?,
         ScopeVerb::Set {
             name,
@@ -137,13 +142,13 @@ async fn approve(session: &Session, name: &NodeName, key: &Path) -> Done {
     approval::approve(session, &plan.map_err(Failure::usage)?.to_string(), key).await
 }
 
-async fn take_back(session: &Session, name: &NodeName) -> Done {
+async fn take_back(session: &Session, name: &NodeName, data: DataArgs) -> Done {
     let scope = shown(session, name).await?;
     let id = scope.newest_begun().map_err(Failure::usage)?;
     let ShownPlan { plan, .. } = session.client.get(&format!("/plans/{id}")).await?;
     let nodes = plan.nodes.iter().map(|node| &node.node);
     scope.check_own(id, nodes).map_err(Failure::NotConfirmed)?;
-    rollback::rollback(session, Some(id.to_string()), Default::default()).await
+    rollback::rollback(session, Some(id.to_string()), data).await
 }
 
 async fn partitions(session: &Session, name: &NodeName) -> Result<(), Failure> {

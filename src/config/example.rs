@@ -65,6 +65,7 @@ arguments = ["--host", "127.0.0.1", "--port", "9090", "--data-dir", "/var/lib/ae
 # health = { url = "http://127.0.0.1:9090/health" }
 # version_pointer = "/version"
 # drain = { url = "http://127.0.0.1:9090/drain", method = "POST" }
+# inventory.keys = { url = "http://127.0.0.1:9090/stats", pointer = "/keys", files = ["keys.db"] }
 
 [origins]                           # for releases alone: never for the database or other members
 # proxy = "http://proxy.example.com:3128"           # absent: as HTTPS_PROXY and HTTP_PROXY say

@@ -67,6 +67,7 @@ pub fn assert_output(output: &Output, code: i32, phrases: &[&str]) {
 
 pub const FAILED: i32 = 10;
 pub const ROLLED_BACK: i32 = 11;
+pub const NEEDS_OPERATOR: i32 = 13;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rehearsal_refuses_bad_releases_before_any_drain() {
@@ -132,7 +133,7 @@ async fn node_that_returns_with_less_stays_out_and_is_restored() {
 
     let pausing = ["--skip-rehearsal", "--on-node-failure", "pause"];
     let paused = release(&cluster, &["roll"], "1.2.0", "loses-documents", &pausing).await;
-    assert_output(&paused, 13, &["documents: 1 of 3"]);
+    assert_output(&paused, NEEDS_OPERATOR, &["documents: 1 of 3"]);
     let damaged = contents(&cluster)
         .iter()
         .position(|text| text != DOCUMENTS)
@@ -154,6 +155,46 @@ async fn node_that_returns_with_less_stays_out_and_is_restored() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn loss_after_a_restart_needs_explicit_acceptance() {
+    let cluster = cluster().await;
+    let flags = [
+        "--nodes",
+        "n2",
+        "--skip-rehearsal",
+        "--on-node-failure",
+        "pause",
+    ];
+    let paused = release(&cluster, &["roll"], "1.1.0", "loses-documents", &flags).await;
+    assert_output(&paused, NEEDS_OPERATOR, &["data is missing"]);
+    assert_output(
+        &typed(&cluster, "n1", &["--yes", "plan", "cancel", "p-1"]).await,
+        0,
+        &[],
+    );
+
+    let restart = [
+        &["--yes", "restart", "--nodes", "n2", "--skip-rehearsal"],
+        &HASTE[..],
+    ]
+    .concat();
+    assert_output(
+        &typed(&cluster, "n1", &restart).await,
+        FAILED,
+        &["--accept-loss MODEL"],
+    );
+    let accepting = [&restart[..], &["--accept-loss", "documents"]].concat();
+    assert_output(&typed(&cluster, "n1", &accepting).await, 0, &[]);
+    let ready = request(
+        "GET",
+        &cluster.hosts[1].ports.probes.address(),
+        "/ready",
+        None,
+    )
+    .await;
+    assert_eq!(ready.unwrap().status, 200);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn rollback_detects_a_change_that_keeps_the_count() {
     let cluster = cluster().await;
     assert_output(
@@ -167,9 +208,10 @@ async fn rollback_detects_a_change_that_keeps_the_count() {
     let refused = typed(&cluster, "n1", &["--yes", "rollback"]).await;
     assert_output(
         &refused,
-        FAILED,
+        NEEDS_OPERATOR,
         &[
-            "n2: the rollback would lose data",
+            "at n2: the rollback would lose data",
+            "Last update: 1.0.0 → 1.1.0",
             "add --accept-loss documents",
         ],
     );

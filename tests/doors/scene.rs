@@ -62,6 +62,7 @@ pub fn spec(nodes: Option<&[u64]>, strategy: Strategy) -> Spec {
         drain_ms: None,
         nodes: nodes.map(|numbers| numbers.iter().map(|number| name(*number)).collect()),
         strategy,
+        data: Default::default(),
     }
 }
 

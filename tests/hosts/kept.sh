@@ -34,7 +34,8 @@ database() { # HOST
 ExecStart=/opt/aegis/aegis-server $arguments
 StateDirectory=aegis
 Restart=always
-TimeoutStopSec=300
+TimeoutStopSec=${STOP_SECONDS:-300}
+User=${ADOPT_ONLY:+nobody}
 [Install]
 WantedBy=multi-user.target
 UNIT
@@ -55,7 +56,7 @@ ExecStop=/usr/local/bin/pm2 kill
 WantedBy=multi-user.target
 UNIT
         # shellcheck disable=SC2086
-        pm2_on "$1" start /opt/aegis/aegis-server --name aegis --kill-timeout 300000 --interpreter none -- $arguments
+        pm2_on "$1" start /opt/aegis/aegis-server --name aegis --kill-timeout "${STOP_SECONDS:-300}000" --interpreter none -- $arguments
         pm2_on "$1" save
         on "$1" systemctl enable --quiet pm2-root
     fi
@@ -107,9 +108,11 @@ ours+=($!)
 haproxy -db -f haproxy.cfg &
 ours+=($!)
 until_so 30 all_serve
-python3 load.py 10.91.0.254:8080 > "$LAB/load" &
-load=$!
-ours+=("$load")
+if [ -z "${ADOPT_ONLY:-}" ]; then
+    python3 load.py 10.91.0.254:8080 > "$LAB/load" &
+    load=$!
+    ours+=("$load")
+fi
 first=$(pids)
 
 say "adopted, as the README says"
@@ -128,6 +131,12 @@ on 1 aegis-updates cluster set --url-allow http://10.91.0.254:8000/
 until_so 60 is_ok
 on 1 aegis-updates status
 same "$first" "$(pids)" "adopted"
+if [ -n "${ADOPT_ONLY:-}" ]; then
+    # tests/daemons/real_aegis/packaged.rs takes over, and closes our input when it is done.
+    echo ready
+    cat > /dev/null
+    exit
+fi
 
 # maintenance_by_hand
 say "a person takes db3 from the balancer, and it stays there until the person gives it back"

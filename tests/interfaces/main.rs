@@ -1,5 +1,10 @@
 //! Checks that the current build keeps every interface of every release. See `docs/interfaces.md`.
 
+#![expect(
+    clippy::disallowed_methods,
+    reason = "these tests are synchronous and drive real processes"
+)]
+
 mod cli;
 mod config;
 mod deprecated;

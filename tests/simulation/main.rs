@@ -37,7 +37,8 @@ struct Run {
 /// A seed's world as it is when everything rests after its faults.
 fn played(seed: u64, keep_trace: bool) -> World {
     let mut random = Random::new(seed);
-    let setting = Setting::draw(&mut random.split());
+    let mut setting = Setting::draw(&mut random.split());
+    setting.checks_data = seed.is_multiple_of(2);
     let mut world = World::new(random.next(), setting, keep_trace);
     world.form();
     world.run();

@@ -33,6 +33,8 @@ pub struct Setting {
     pub operator_acts: bool,
     /// Databases serve their clients before the others see them again.
     pub serves_alone: bool,
+    /// The cluster is at version 2, where plans check data.
+    pub checks_data: bool,
     pub colleagues: Vec<Colleague>,
     /// On the host of this number the checks say so, until then.
     pub objection: Option<(usize, Verdict, u64)>,
@@ -88,6 +90,7 @@ impl Setting {
             faults_end_ms: random.between(60, 150) * 1000,
             operator_acts: random.percent(50),
             serves_alone: random.percent(50),
+            checks_data: false,
             colleagues: Vec::new(),
             objection: None,
         };
@@ -172,6 +175,7 @@ pub fn plain(hosts: usize) -> Setting {
         serves_alone: false,
         colleagues: Vec::new(),
         objection: None,
+        checks_data: false,
     }
 }
 

@@ -1,11 +1,11 @@
-//! `cargo xtask hosts systemd|pm2 [--aegis]`: databases that a process manager keeps are adopted on three hosts, each with
+//! `cargo xtask hosts systemd|pm2 [--aegis|--data]`: databases that a process manager keeps are adopted on three hosts, each with
 //! a systemd of its own, and rolled. What happens there stands in tests/hosts/kept.sh.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::aegis::{NEW, OLD, server};
+use crate::aegis::{self, NEW, OLD, server};
 use crate::dist;
 use crate::setup::{self, FEATURES, Ready};
 use crate::step::{Failure, at, run};
@@ -15,7 +15,12 @@ pub fn verb(arguments: &[String]) -> Result<(), Failure> {
     let (manager, real) = match words.as_slice() {
         [manager @ ("systemd" | "pm2")] => (*manager, false),
         [manager @ ("systemd" | "pm2"), "--aegis"] => (*manager, true),
-        _ => return Err(Failure("hosts knows systemd | pm2 [--aegis]".to_owned())),
+        [manager @ ("systemd" | "pm2"), "--data"] => return data_checks(manager),
+        _ => {
+            return Err(Failure(
+                "hosts knows systemd | pm2 [--aegis | --data]".to_owned(),
+            ));
+        }
     };
     let ready = setup::ready()?;
     let package = dist::package(&ready, "release")?;
@@ -32,6 +37,19 @@ pub fn verb(arguments: &[String]) -> Result<(), Failure> {
         play.arg(format!("{version}={}", path.display()));
     }
     run(&mut play)
+}
+
+/// Rolls the real aegis-server and rolls it back, with writes to every data model.
+fn data_checks(manager: &str) -> Result<(), Failure> {
+    let ready = setup::ready()?;
+    run(ready
+        .cargo()
+        .env("MANAGER", manager)
+        .env("PACKAGE", dist::package(&ready, "release")?)
+        .env(aegis::VARIABLE, aegis::servers(&ready)?)
+        .args(["test", "--workspace", "--test", "daemons"])
+        .args(FEATURES)
+        .args(["--", "--ignored", "--nocapture", "real_aegis::packaged"]))
 }
 
 /// Three releases of the reference node; the last never gets healthy.

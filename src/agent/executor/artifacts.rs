@@ -228,7 +228,7 @@ impl Executor {
             ));
         };
         // Under a permit: a node that is merely put back goes on with the data that it has.
-        let awaits_data = not_after_ms.is_some() && self.keeps_data_of(*digest).await;
+        let awaits_data = not_after_ms.is_some() && self.awaits_data(*digest).await;
         ready
             .set_locked(locked || awaits_data)
             .await

@@ -53,6 +53,14 @@ impl Executor {
         }
     }
 
+    /// Whether data has to be restored before this binary may start.
+    pub(super) async fn awaits_data(&self, binary: Digest) -> bool {
+        match &self.protector {
+            Some(protector) if protector.awaits_restore(binary).await => true,
+            _ => self.keeps_data_of(binary).await,
+        }
+    }
+
     pub(super) async fn keeps_data_of(&self, program: Digest) -> bool {
         let data = self.places.data.clone();
         off_runtime(move || data.is_some_and(|data| data.is_kept_for(&program))).await

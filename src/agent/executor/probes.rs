@@ -143,11 +143,10 @@ impl Executor {
                 manager: Some(probe.managed.name.clone()).filter(|name| !name.is_empty()),
                 pending: probe.managed.pending.clone(),
                 trouble: hidden
-                    .or(ledger.missing_data.as_ref().map(|missing| format!(
-                        "{missing}; the node stays out of rotation. Run `aegis-updates rollback`, or accept the loss \
-                         with `aegis-updates restart --nodes {}`",
-                        ledger.node
-                    )))
+                    .or(ledger
+                        .missing_data
+                        .as_ref()
+                        .map(|missing| ledger.missing_data_advice(missing)))
                     .or(probe.unseen.clone())
                     .or(probe.managed.drift.clone())
                     .or(probe.managed.trouble.clone())

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::action::Effect;
 use super::input::{FailureKind, Gave};
-use super::ledger::Work;
+use super::ledger::{Ledger, Work};
 use super::turn::{Flow, Turn};
 use crate::base::digest::Digest;
 use crate::base::duration::Millis;
@@ -44,8 +44,8 @@ pub struct DataTask {
     pub generation: Generation,
     pub target: Digest,
     pub is_rollback: bool,
-    /// The plan copies the whole data directory itself (`--back-up-data`).
-    pub copies_data: bool,
+    /// The plan copies the data itself (`--back-up-data`) or cannot be rolled back (`--irreversible`).
+    pub needs_no_copy: bool,
     /// The node has been out of rotation ever since the previous restart began.
     pub is_quiesced: bool,
     pub policy: DataPolicy,
@@ -85,7 +85,26 @@ impl DataEffect {
     }
 }
 
+impl Ledger {
+    pub fn missing_data_advice(&self, missing: &str) -> String {
+        format!(
+            "{missing}; the node stays out of rotation. Run `aegis-updates rollback`, or cancel the plan and run \
+             `aegis-updates restart --nodes {} --accept-loss MODEL`",
+            self.node
+        )
+    }
+}
+
 impl Turn<'_> {
+    /// Returns why a plan may not take over a node that came back with less data. A rollback may,
+    /// and so may a plan that restarts the node and accepts a loss.
+    pub fn unaccepted_loss(&self, work: &Work, restarts: bool) -> Option<String> {
+        let missing = self.ledger.missing_data.as_ref()?;
+        let task = task(work, false)?;
+        let is_allowed = restarts && (task.is_rollback || !task.policy.accept_loss.is_empty());
+        (!is_allowed).then(|| self.ledger.missing_data_advice(missing))
+    }
+
     /// The last part of staging. Returns `None` if the plan has no data checks.
     pub fn rehearse(&mut self, work: &Work) -> Option<Flow> {
         let task = task(work, self.ledger.is_quiesced)?;
@@ -183,7 +202,7 @@ impl Turn<'_> {
 
 fn task(work: &Work, is_quiesced: bool) -> Option<DataTask> {
     let intent = &work.intent;
-    let (target, is_rollback, copies_data) = match &intent.goal {
+    let (target, is_rollback, needs_no_copy) = match &intent.goal {
         Goal::Stage {
             target,
             url,
@@ -194,8 +213,9 @@ fn task(work: &Work, is_quiesced: bool) -> Option<DataTask> {
             target,
             returns,
             back_up_data,
+            irreversible,
             ..
-        } => (target, *returns, *back_up_data),
+        } => (target, *returns, *back_up_data || *irreversible),
         Goal::Rollback { target, .. } => (target, true, false),
         Goal::Drain | Goal::Revert => return None,
     };
@@ -203,7 +223,7 @@ fn task(work: &Work, is_quiesced: bool) -> Option<DataTask> {
         generation: intent.generation,
         target: target.digest,
         is_rollback,
-        copies_data,
+        needs_no_copy,
         is_quiesced,
         policy: intent.data.clone()?,
         start_timeout: intent.deadlines.verify,

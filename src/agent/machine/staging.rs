@@ -97,15 +97,21 @@ impl Turn<'_> {
             return self.fail(Step::Staging, Class::StagingFailed, detail);
         };
         self.report(Report::Preflight { rollback_target });
+        self.choose_next_part(work, probe, target)
+    }
+
+    fn choose_next_part(&mut self, work: &Work, probe: &HealthProbe, target: &Binary) -> Flow {
+        let seen = &probe.database;
+        let restarts = work.intent.restart || !probe.serves(target);
+        if let Some(detail) = self.unaccepted_loss(work, restarts) {
+            return self.fail(Step::Staging, Class::StagingFailed, detail);
+        }
         if work.intent.restart {
             self.change(|work| work.part = LIES);
             return Flow::Again;
         }
         if probe.serves(target) {
-            return match self.ledger.missing_data.clone() {
-                Some(detail) => self.fail(Step::Staging, Class::StagingFailed, detail),
-                None => self.put_back_for(Answer::AlreadyThere),
-            };
+            return self.put_back_for(Answer::AlreadyThere);
         }
         if seen.healthy && seen.digest == Some(target.digest) {
             let detail = format!("it runs this binary already, but {}", probe.describe());

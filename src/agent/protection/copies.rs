@@ -114,13 +114,9 @@ pub fn remove_scratch(data_dir: &Path) -> Result<(), String> {
 /// Copies `source` to the scratch directory. Also returns the files that never stopped changing.
 pub fn copy_to_scratch(source: &Path, data_dir: &Path) -> Result<(PathBuf, Vec<PathBuf>), String> {
     remove_scratch(data_dir)?;
-    let (root, scratch) = (data_dir.join(DIRECTORY), scratch(data_dir));
+    check_room(source, data_dir)?;
+    let scratch = scratch(data_dir);
     let entries = data_entries(source).map_err(describe)?;
-    if !data::shares_blocks(&root) {
-        let bytes: u64 = entries.iter().map(|entry| size(entry, 0)).sum();
-        require_room(&root, bytes.saturating_add(RESERVE_BYTES), 8)
-            .map_err(|error| error.to_string())?;
-    }
     let mut torn = Vec::new();
     let mut copy_all = || {
         fs::create_dir(&scratch).map_err(at("create", &scratch))?;
@@ -139,6 +135,16 @@ pub fn copy_to_scratch(source: &Path, data_dir: &Path) -> Result<(PathBuf, Vec<P
         return Err(describe(error));
     }
     Ok((scratch, torn))
+}
+
+/// Fails if a copy of `source` would not fit.
+pub fn check_room(source: &Path, data_dir: &Path) -> Result<(), String> {
+    let root = root(data_dir)?;
+    if data::shares_blocks(&root) {
+        return Ok(());
+    }
+    let needed = data_bytes(source).saturating_add(RESERVE_BYTES);
+    require_room(&root, needed, 8).map_err(|error| format!("the data cannot be copied: {error}"))
 }
 
 /// Returns the size of the data, without backups and copies.
@@ -229,6 +235,10 @@ fn copy_file(from: &Path, to: &Path) -> Result<bool, Error> {
         copy::fill(&source, &target).map_err(at("copy to", to))?;
         if before.0 == 0 {
             // Aegis truncates a file before it rewrites it.
+            #[expect(
+                clippy::disallowed_methods,
+                reason = "the helper process has nothing else to do"
+            )]
             std::thread::sleep(Duration::from_millis(10));
         }
         if stamp(&source)? == before {

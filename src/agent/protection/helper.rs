@@ -9,6 +9,7 @@ use std::fs::{self, DirBuilder, File};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use rustix::fs::{FlockOperation, flock};
 use serde::de::DeserializeOwned;
@@ -35,6 +36,8 @@ pub enum Job {
     Trial(trial::Trial),
     /// Removes the scratch copy from this data directory.
     RemoveScratch(PathBuf),
+    /// Checks that a copy of this data directory would fit.
+    CheckRoom(PathBuf),
     Save(copies::Save),
     Listen(listener::Settings),
 }
@@ -130,9 +133,9 @@ impl Helper {
 
     async fn write(&self, job: Job) -> Result<PathBuf, String> {
         let helper = self.clone();
-        let path = self
-            .directory
-            .join(format!("{}{:016x}", owner_prefix(), rand::random::<u64>()));
+        static NEXT: AtomicU64 = AtomicU64::new(0);
+        let number = NEXT.fetch_add(1, Ordering::Relaxed);
+        let path = self.directory.join(format!("{}{number}", owner_prefix()));
         off_runtime(move || {
             helper.create_directory()?;
             json_file::write(&path, &Document { content: job }).map_err(describe)?;
@@ -189,6 +192,7 @@ pub async fn execute(
             files::remove_durably(path).map_err(describe)?;
             return listener::run(settings, directory).await;
         }
+        Job::CheckRoom(data_dir) => to_json(copies::check_room(&data_dir, &data_dir)),
         Job::ProbeSandbox => to_json(trial::probe().await),
         Job::ProbeListener => to_json(listener::probe().await),
         Job::Trial(trial) => {

@@ -1,10 +1,11 @@
 //! Protects the database's data during a restart. `docs/data-safety.md` describes the behaviour.
 //!
 //! The daemon makes the decisions ([`verdict`], pure) and sequences the work ([`rehearsal`],
-//! [`restart`], [`replay`]). Work that needs more privileges than the daemon's sandbox grants runs
+//! [`restart`], [`compare`], [`replay`]). Work that needs more privileges than the daemon's sandbox grants runs
 //! in a helper process ([`helper`]): trial runs in private namespaces ([`trial`]), copies of the
 //! data directory ([`copies`]), and the listener that stores replicated writes ([`listener`]).
 
+mod compare;
 mod copies;
 pub mod helper;
 mod listener;

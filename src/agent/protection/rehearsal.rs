@@ -15,6 +15,7 @@ use crate::agent::machine::DataTask;
 use crate::agent::process::Life;
 use crate::agent::process::launch::Launch;
 use crate::base::digest::Digest;
+use crate::plans::data_policy::{DataPolicy, REPLICATED_WRITES};
 
 const SKIP_ADVICE: &str = "To proceed without a rehearsal, add --skip-rehearsal";
 
@@ -31,9 +32,21 @@ impl Protector {
         self.update(|state| state.last_known = Some(live.clone()))
             .await?;
         let unknown = live.inventory.unknown();
-        let mut notes: Vec<_> = unknown
-            .map(|(model, why)| format!("{model} not checked: {why}"))
-            .collect();
+        let unknown = unknown.inspect(|(model, why)| tracing::warn!(model, why, "cannot count"));
+        let unknown: Vec<&str> = unknown.map(|(model, _)| model.as_str()).collect();
+        let not_checked = format!(
+            "not checked, because they cannot be counted: {}",
+            unknown.join(", ")
+        );
+        let mut notes = Vec::from_iter((!unknown.is_empty()).then_some(not_checked));
+        let is_unknown =
+            |model: &&String| !live.inventory.0.contains_key(*model) && *model != REPLICATED_WRITES;
+        let misspelt = task.policy.accept_loss.iter().filter(is_unknown);
+        notes.extend(
+            misspelt.map(|model| {
+                format!("--accept-loss {model} has no effect: there is no such model")
+            }),
+        );
         let listener = self.check_listener(task, &live).await;
         let rehearsed = if task.policy.skip_rehearsal {
             Ok(vec![
@@ -161,14 +174,7 @@ impl Protector {
                 }
             }
         }
-        let decision = verdict::judge_rollback(&facts, &task.policy)?;
-        if !decision.restore.is_empty() {
-            let kept_down = self.process.keeps_down().await;
-            kept_down.map_err(|why| {
-                format!("the rollback has to restore data while the database is down: {why}")
-            })?;
-        }
-        Ok(decision)
+        verdict::judge_rollback(&facts, &task.policy)
     }
 
     /// Decides what to restore when the current binary cannot be trusted to count. Never refuses.
@@ -205,7 +211,7 @@ impl Protector {
             unreadable,
             volatile: Vec::new(),
         };
-        verdict::judge_rollback(&facts, &crate::plans::data_policy::DataPolicy::recovery())
+        verdict::judge_rollback(&facts, &DataPolicy::recovery())
     }
 
     /// Runs the old and the new binary on the copy from the stop, where no client interferes.
@@ -238,7 +244,12 @@ impl Protector {
         }
     }
 
-    fn restorable(&self, state: &State, target: Digest, losses: &[Loss]) -> BTreeSet<String> {
+    pub(super) fn restorable(
+        &self,
+        state: &State,
+        target: Digest,
+        losses: &[Loss],
+    ) -> BTreeSet<String> {
         let models = losses.iter().map(|loss| loss.model.clone());
         let has_files = |model: &String| !self.adapter.model_files(model).is_empty();
         models

@@ -1,22 +1,24 @@
-//! The data checks around the real restart: the baseline before the stop, the copy and restore
-//! while the database is down, and the comparison after the start.
+//! The data checks around the real restart: the baseline before the stop, and the copy and restore
+//! while the database is down.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::copies::{self, Restore, Save};
 use super::helper::Job;
-use super::state::{Baseline, Restart, State};
-use super::verdict::{self, RollbackDecision};
-use super::{Protector, lasting, passing};
+use super::state::Restart;
+use super::verdict::RollbackDecision;
+use super::{Protector, describe, lasting};
 use crate::agent::adapter::REPLICATED_MODEL;
-use crate::agent::inventory::{Inventory, Loss};
+use crate::agent::binary::start_lock;
+use crate::agent::files::off_runtime;
+use crate::agent::inventory::Inventory;
 use crate::agent::machine::{DataOutcome, DataTask, Failure, Protection};
 use crate::base::digest::Digest;
 
 /// Aegis retries an outgoing replicated write for 0.6 s. The node is sampled for longer than that
 /// before its stop, so those writes finish.
-const SETTLE: Duration = Duration::from_secs(1);
+pub const SETTLE: Duration = Duration::from_secs(1);
 /// Two rolls in a row can both be rolled back.
 const COPIES_KEPT: usize = 2;
 
@@ -43,10 +45,15 @@ impl Protector {
     ) -> Result<(), String> {
         let state = self.load().await?;
         // After a failed update, the current binary's counts may already lack data.
+        let has_leftover = state.restart.is_some();
         let failed = state
             .restart
             .filter(|failed| task.is_rollback && task.is_quiesced && failed.is_started);
-        let live = if failed.is_none() {
+        let follows_failure = failed.is_some();
+        if has_leftover && !follows_failure {
+            self.update(|state| state.restart = None).await?;
+        }
+        let live = if !follows_failure {
             self.observe().await?
         } else {
             None
@@ -63,6 +70,11 @@ impl Protector {
             return Ok(());
         };
         *is_recovery |= !is_live;
+        if !is_live && !follows_failure {
+            outcome.notes.push(
+                "the database could not be counted, so an earlier inventory was used".to_owned(),
+            );
+        }
         let mut task = task.clone();
         task.policy.recovery = *is_recovery;
         outcome
@@ -76,15 +88,21 @@ impl Protector {
         }
         let mut restart = Restart {
             restore: (!task.is_rollback).then(BTreeSet::new),
-            files_done: task.copies_data || self.data_dir_of(&baseline.launch).is_none(),
+            files_done: task.needs_no_copy || self.data_dir_of(&baseline.launch).is_none(),
             task,
             baseline,
             is_exact,
-            is_started: false,
+            is_started: follows_failure,
         };
         if restart.task.is_rollback {
             self.decide_rollback(&mut restart, is_live, &mut outcome.notes)
                 .await?;
+        }
+        if let Some(data_dir) = self
+            .data_dir_of(&restart.baseline.launch)
+            .filter(|_| !restart.files_done && !*is_recovery)
+        {
+            self.helper.run::<()>(Job::CheckRoom(data_dir)).await?;
         }
         let can_stay_down = self.process.keeps_down().await.is_ok();
         outcome.protection = Protection {
@@ -95,7 +113,8 @@ impl Protector {
         self.update(|state| state.restart = Some(restart.clone()))
             .await?;
         // This process manager restarts the database at once, so the drained node is copied now.
-        if !can_stay_down && is_live && !restart.files_done {
+        // A restore cannot be done early, and relies on the start lock instead.
+        if !can_stay_down && is_live && !restart.files_done && !restart.may_restore() {
             self.copy_and_restore(restart).await?;
         }
         Ok(())
@@ -113,7 +132,10 @@ impl Protector {
             baseline.inventory = Inventory::default();
             restart.files_done = true;
         } else if is_live && task.policy.skip_rehearsal {
-            restart.restore = Some(BTreeSet::new());
+            // Nothing was measured, so the operator's list says what to restore.
+            let mut accepted = baseline.inventory.losses(&Inventory::default());
+            accepted.retain(|loss| task.policy.accepts(&loss.model));
+            restart.restore = Some(self.restorable(&self.load().await?, task.target, &accepted));
         } else if is_live {
             let decision = match self.rehearse_rollback(task, baseline).await {
                 Err(why) if task.policy.recovery => RollbackDecision {
@@ -126,6 +148,14 @@ impl Protector {
             restart.restore = Some(decision.restore);
         }
         Ok(())
+    }
+
+    /// Whether this binary must be installed with the start lock, because its data is not in place yet.
+    pub async fn awaits_restore(&self, binary: Digest) -> bool {
+        let restart = self.load().await.unwrap_or_default().restart;
+        restart.is_some_and(|restart| {
+            restart.task.target == binary && !restart.files_done && restart.may_restore()
+        })
     }
 
     /// Copies and restores data while the database is down. Safe to repeat.
@@ -211,6 +241,13 @@ impl Protector {
             },
             data_dir: data_dir.clone(),
         };
+        if !save.restore.files.is_empty() {
+            // Nothing may start the database on half-restored files. The start removes the lock.
+            let install = self.install.clone();
+            off_runtime(move || start_lock::lock(&install))
+                .await
+                .map_err(describe)?;
+        }
         self.helper.run::<()>(Job::Save(save)).await?;
         let newer = data_dir.join(copies::DIRECTORY).join(copies::NEWER);
         let restored = |model| {
@@ -226,117 +263,4 @@ impl Protector {
         })
         .await
     }
-
-    pub(super) async fn compare(&self) -> Result<DataOutcome, Failure> {
-        let state = self.load().await.map_err(passing)?;
-        let mut notes = state.notes.clone();
-        let after = self.observe().await.map_err(passing)?;
-        if let Some(restart) = &state.restart {
-            notes.extend(self.find_losses(restart, &state, after.as_ref()).await?);
-        }
-        self.update(|state| {
-            state.restart = None;
-            state.notes.clear();
-            state.last_known = after.or(state.last_known.take());
-        })
-        .await
-        .map_err(passing)?;
-        Ok(DataOutcome {
-            notes,
-            ..DataOutcome::default()
-        })
-    }
-
-    async fn find_losses(
-        &self,
-        restart: &Restart,
-        state: &State,
-        after: Option<&Baseline>,
-    ) -> Result<Vec<String>, Failure> {
-        let Restart { task, baseline, .. } = restart;
-        let restored = restart.restore.clone().unwrap_or_default();
-        let (expected, mut busy) = expected(baseline, &restored, state.copy_of(task.target));
-        if after.is_some_and(|after| expected.losses(&after.inventory).is_empty()) {
-            return Ok(Vec::new());
-        }
-        let (inventory, changing) = self.sample(SETTLE).await;
-        if !self.adapter.health().await.healthy {
-            return Err(passing(
-                "the database became unhealthy while it was counted".to_owned(),
-            ));
-        }
-        busy.extend(changing);
-        if baseline.replicates && !self.is_holding() {
-            busy.insert(REPLICATED_MODEL.to_owned());
-        }
-        let is_accepted =
-            |loss: &Loss| task.policy.accepts(&loss.model) && !restored.contains(&loss.model);
-        let (accepted, mut losses): (Vec<_>, Vec<_>) = expected
-            .losses(&inventory)
-            .into_iter()
-            .partition(is_accepted);
-        let mut notes: Vec<_> = accepted
-            .iter()
-            .map(|loss| format!("accepted loss of {loss}"))
-            .collect();
-        if task.policy.recovery {
-            notes.extend(
-                losses
-                    .iter()
-                    .map(|loss| format!("less data than at the last count: {loss}")),
-            );
-            return Ok(notes);
-        }
-        // Clients that bypass the balancer may be deleting. The saved copy shows what the binary does.
-        let is_doubtful = |loss: &mut Loss| busy.contains(&loss.model) && loss.error.is_none();
-        let doubtful: Vec<_> = losses.extract_if(.., is_doubtful).collect();
-        if !doubtful.is_empty() {
-            let confirmed = match after.filter(|_| !task.is_rollback && !task.policy.skip_rehearsal)
-            {
-                Some(after) => self.losses_on_saved_copy(task, baseline, after).await.ok(),
-                None => None,
-            };
-            for loss in doubtful {
-                match &confirmed {
-                    Some(confirmed) => {
-                        losses.extend(confirmed.iter().find(|it| it.model == loss.model).cloned())
-                    }
-                    None if loss.emptied => losses.push(loss),
-                    None => notes.push(format!(
-                        "fewer records while clients were changing them: {loss}"
-                    )),
-                }
-            }
-        }
-        match losses.is_empty() {
-            true => Ok(notes),
-            false => Err(lasting(format!(
-                "data is missing after the restart ({})",
-                verdict::list(&losses)
-            ))),
-        }
-    }
-}
-
-/// Returns the inventory that the restarted database should have, and the models that were busy.
-fn expected(
-    baseline: &Baseline,
-    restored: &BTreeSet<String>,
-    copy: Option<&Baseline>,
-) -> (Inventory, BTreeSet<String>) {
-    let (mut inventory, mut busy) = (baseline.inventory.clone(), baseline.busy.clone());
-    for model in restored {
-        inventory.0.remove(model);
-        // Approximate counts from the time of the roll may have expired entirely.
-        if let Some(copy) = copy.filter(|copy| !copy.inventory.is_approximate(model)) {
-            inventory.0.extend(
-                copy.inventory
-                    .0
-                    .get(model)
-                    .map(|count| (model.clone(), count.clone())),
-            );
-            busy.extend(copy.busy.get(model).cloned());
-        }
-    }
-    (inventory, busy)
 }

@@ -55,7 +55,7 @@ pub struct Restart {
     pub restore: Option<BTreeSet<String>>,
     /// The copy and the restore between stop and start are complete.
     pub files_done: bool,
-    /// The target binary was started on the data.
+    /// Another binary has been started on the data since the baseline.
     pub is_started: bool,
 }
 
@@ -73,6 +73,14 @@ pub type RowGaps = BTreeMap<String, BTreeMap<String, i64>>;
 impl std::fmt::Debug for Baseline {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.inventory.fmt(f)
+    }
+}
+
+impl Restart {
+    pub fn may_restore(&self) -> bool {
+        self.restore
+            .as_ref()
+            .is_none_or(|models| !models.is_empty())
     }
 }
 

@@ -133,7 +133,7 @@ pub fn judge_rollback(
         ));
     }
     let label = if policy.recovery {
-        "the automatic rollback loses"
+        "this rollback loses"
     } else {
         "accepted loss of"
     };

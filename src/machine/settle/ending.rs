@@ -34,7 +34,8 @@ pub(super) fn end(
     }
     if !broken.is_empty() && !matches!(plan.status, Status::Paused { .. }) {
         return move_plan(state, context, id, |plan| {
-            plan.fail(format!("an operator is needed at {}", few(&broken)))
+            let cause = first_cause(plan).unwrap_or_default();
+            plan.fail(format!("an operator is needed at {}{cause}", few(&broken)))
         });
     }
     if plan.cancelling {
@@ -45,6 +46,15 @@ pub(super) fn end(
         Status::RollingBack => end_back(state, context, plan),
         _ => Ok(()),
     }
+}
+
+/// Plans from before cluster version 2 keep the shorter text, which older members also compute.
+fn first_cause(plan: &Plan) -> Option<String> {
+    plan.data.as_ref()?;
+    plan.nodes.values().find_map(|node| match &node.status {
+        progress::Status::NeedsOperator { detail, .. } => Some(format!(": {detail}")),
+        _ => None,
+    })
 }
 
 const fn is_over(node: &Progress) -> bool {

@@ -4,13 +4,14 @@ use std::fs::{self, File};
 use std::io::{BufWriter, Write};
 use std::path::Path;
 use std::process::Stdio;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use aegis_updates_testbed::cluster::host::Host;
 use aegis_updates_testbed::ports::Port;
 use rustix::process::Signal;
 use serde_json::json;
 use tokio::process::Command;
+use tokio::time::Instant;
 
 use super::{NEW, OLD, Scene, server};
 use crate::data_loss::assert_output;

@@ -8,13 +8,7 @@ use aegis_updates::base::ids::MemberId;
 use aegis_updates::plans::progress::Step;
 
 use super::World;
-
-/// What the data effects have done on a host. Like their files, it survives a crash.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct DataChecks {
-    holds_writes: bool,
-    is_unverified: bool,
-}
+use super::host::DataChecks;
 
 impl World {
     pub(super) fn data_effect(

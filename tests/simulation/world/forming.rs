@@ -122,7 +122,10 @@ impl World {
                 ..Settings::default()
             },
             token: None,
-            version: None,
+            version: self
+                .setting
+                .checks_data
+                .then_some(aegis_updates::base::version::Cluster::SECOND),
         }
     }
 

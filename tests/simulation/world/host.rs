@@ -136,7 +136,7 @@ pub struct Host {
     pub form: u8,
     pub writes: u64,
     pub copies: Vec<Copied>,
-    pub data_checks: super::data_checks::DataChecks,
+    pub data_checks: DataChecks,
     pub process: Option<Process>,
     /// What `/ready` says to balancers.
     pub ready: bool,
@@ -147,6 +147,13 @@ pub struct Host {
     pub runs: u64,
     /// When the database ended with nobody asking for it, and which release it was.
     pub crashes: Vec<(u64, Digest)>,
+}
+
+/// What the data effects have done on a host. Like their files, it survives a crash.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct DataChecks {
+    pub holds_writes: bool,
+    pub is_unverified: bool,
 }
 
 impl Host {

@@ -69,6 +69,7 @@ impl World {
                 drain_ms: None,
                 nodes: None,
                 strategy: self.setting.strategy.clone(),
+                data: Default::default(),
             }),
         };
         self.says("show a secret", command);

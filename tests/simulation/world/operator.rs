@@ -75,7 +75,11 @@ impl World {
             self.trouble_for_the_way_back();
             return self.says(
                 "rollback of a final plan",
-                Command::RollBackPlan(RollBackPlan { plan, nodes: None }),
+                Command::RollBackPlan(RollBackPlan {
+                    plan,
+                    nodes: None,
+                    data: Default::default(),
+                }),
             );
         }
         let kept = self.oracle.state.quarantine.keys().next().copied();
@@ -145,6 +149,7 @@ impl World {
                 Command::RollBackPlan(RollBackPlan {
                     plan: id,
                     nodes: None,
+                    data: Default::default(),
                 }),
             ),
             18..=27 => self.retry(plan),
@@ -201,6 +206,7 @@ impl World {
                 hard_fork: false,
                 ..self.setting.strategy.clone()
             },
+            data: Default::default(),
         };
         let what = match spec.drain_ms {
             Some(_) => "create a drain",
@@ -245,6 +251,7 @@ impl World {
             drain_ms: None,
             nodes: None,
             strategy,
+            data: Default::default(),
         };
         self.says(what, Command::CreatePlan(spec));
     }
@@ -252,7 +259,11 @@ impl World {
     pub fn turn_back(&mut self, plan: PlanId) {
         self.says(
             "rollback",
-            Command::RollBackPlan(RollBackPlan { plan, nodes: None }),
+            Command::RollBackPlan(RollBackPlan {
+                plan,
+                nodes: None,
+                data: Default::default(),
+            }),
         );
     }
 

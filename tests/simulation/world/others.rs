@@ -110,6 +110,7 @@ impl World {
                 max_unavailable: chance.between(1, strategy.max_unavailable.into()) as u32,
                 ..strategy.clone()
             },
+            data: Default::default(),
         }))
     }
 

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::agent::machine::ledger::Owner;
 use crate::agent::machine::{
-    Action, Applied, Done, Effect, Failure, FailureKind, Gave, HealthProbe, Host, Input, Ledger,
-    Managed, Now, Process, With, advance,
+    Action, Applied, Done, Effect, Failure, Gave, HealthProbe, Host, Input, Ledger, Managed, Now,
+    Process, With, advance,
 };
 use crate::base::digest::Digest;
 use crate::base::duration::Millis;
