@@ -80,7 +80,7 @@ async fn shell(cluster: &Cluster, directory: &Path, line: &str) -> Output {
 
 /// The line of the guide that begins so.
 fn documented(beginning: &str) -> &'static str {
-    let mut lines = include_str!("../../examples/keep-what-was-decided.md").lines();
+    let mut lines = include_str!("../../docs/guides/backup-and-restore.md").lines();
     lines.find(|line| line.starts_with(beginning)).unwrap()
 }
 
