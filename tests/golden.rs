@@ -1,5 +1,5 @@
-//! What is written down of the code: ARCHITECTURE.md carries the state machines as the tables say, and entries and
-//! rows are encoded as they were.
+//! Golden tests: the diagrams in docs/internals/state-machines.md match the transition tables, and the encodings of
+//! log entries and rows are unchanged.
 
 #[path = "golden/encodings.rs"]
 mod encodings;
@@ -21,8 +21,11 @@ fn diagram(edges: &Edges) -> String {
 
 #[test]
 fn architecture_shows_the_machines_as_they_are() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/ARCHITECTURE.md");
-    let text = std::fs::read_to_string(path).expect("ARCHITECTURE.md is read");
+    let path = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/docs/internals/state-machines.md"
+    );
+    let text = std::fs::read_to_string(path).expect("state-machines.md is read");
     for (name, edges) in [
         ("plan", plan::EDGES),
         ("node", progress::EDGES),
@@ -32,7 +35,7 @@ fn architecture_shows_the_machines_as_they_are() {
         let drawn = diagram(edges);
         assert!(
             text.contains(&drawn),
-            "ARCHITECTURE.md lacks the {name}'s machine; put this there:\n{drawn}"
+            "state-machines.md lacks the {name}'s machine; put this there:\n{drawn}"
         );
     }
 }
