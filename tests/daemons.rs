@@ -14,6 +14,8 @@ mod roll;
 
 #[path = "daemons/browser.rs"]
 mod browser;
+#[path = "daemons/builtin_updater.rs"]
+mod builtin_updater;
 #[path = "daemons/bystanders.rs"]
 mod bystanders;
 

@@ -58,18 +58,7 @@ pub async fn approve(session: &Session, id: &str, key: &Path) -> Done {
         plan.creator
     );
     note!("  from {url}\n  sha256 {sha256}");
-    if plan.strategy.hard_fork {
-        note!("  a hard fork: nobody is served for a moment");
-    }
-    if plan.point_of_no_return.is_some() {
-        note!("  irreversible: once the first node restarts, there is no way back");
-    }
-    for line in plan.data_policy.iter().flat_map(|policy| policy.lines()) {
-        note!("  data checks: {line}");
-    }
-    if !plan.approved_by.is_empty() {
-        note!("  approved by {}", plan.approved_by.join(" and "));
-    }
+    note_risks(&plan);
     confirm::agree(session, "Approve it?")?;
     let message = statement(
         &cluster,
@@ -93,6 +82,22 @@ pub async fn approve(session: &Session, id: &str, key: &Path) -> Done {
         }
     }
     Ok(Exit::Reached)
+}
+
+/// Prints what an approver should know besides the release.
+fn note_risks(plan: &Plan) {
+    if plan.strategy.hard_fork {
+        note!("  a hard fork: nobody is served for a moment");
+    }
+    if plan.point_of_no_return.is_some() {
+        note!("  irreversible: once the first node restarts, there is no way back");
+    }
+    for line in plan.data_policy.iter().flat_map(|policy| policy.lines()) {
+        note!("  data checks: {line}");
+    }
+    if !plan.approved_by.is_empty() {
+        note!("  approved by {}", plan.approved_by.join(" and "));
+    }
 }
 
 fn release(plan: &Plan) -> Option<Release> {

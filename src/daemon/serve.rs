@@ -109,7 +109,6 @@ pub async fn serve(config: Config, options: Options) -> Result<(), Error> {
         &switch,
         &ending,
     )?;
-
     sd_notify::ready();
 
     let link: Arc<dyn Link> = Arc::new(OwnHost {

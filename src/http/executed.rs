@@ -22,8 +22,7 @@ struct Fields {
     /// With `wait`, false if the plan ended or paused without completing.
     success: bool,
     message: String,
-    /// Present if `success` is false.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    /// Null unless `success` is false.
     error: Option<String>,
     #[schema(value_type = Object)]
     plan: Written,

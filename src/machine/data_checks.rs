@@ -7,6 +7,7 @@ use super::state::State;
 use crate::base::ids::{NodeName, PlanId};
 use crate::plans::data_policy::DataPolicy;
 use crate::plans::plan::{Plan, Status};
+use crate::plans::progress::{self, Progress};
 
 /// Notes stay in the replicated state for as long as the plan does.
 const NOTES_MAX: usize = 16;
@@ -57,6 +58,21 @@ pub fn record(
         ));
         Ok(())
     })
+}
+
+/// Whether a plan with data checks has not taken any node yet. A refusal then simply fails it.
+///
+/// A node that is out of rotation since an earlier plan holds a slot, which makes it look taken.
+/// Rolling it back would be the very restart that the checks refused.
+pub fn is_only_staging(plan: &Plan) -> bool {
+    let is_taken = |node: &Progress| {
+        node.permitted
+            || matches!(
+                node.status,
+                progress::Status::Updating { .. } | progress::Status::RollingBack { .. }
+            )
+    };
+    plan.data.is_some() && plan.status == Status::InProgress && !plan.nodes.values().any(is_taken)
 }
 
 /// Ends a rehearsal-only plan in the entry that stages its last node, before any grant is possible.

@@ -193,7 +193,7 @@ fn react(
     let Some((name, class, detail)) = failed.first().cloned() else {
         return Ok(());
     };
-    if is_untouched(state, plan) || !plan.can_turn() {
+    if is_untouched(state, plan) || data_checks::is_only_staging(plan) || !plan.can_turn() {
         return move_plan(state, context, plan.id, |plan| {
             plan.fail(format!("{name}: {detail}"))
         });

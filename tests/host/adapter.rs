@@ -155,18 +155,11 @@ async fn a_login_is_made_where_configured_and_made_again_after_a_restart() {
         matches!(open, Error::UnexpectedStatus { status: 401, .. }),
         "{open}"
     );
-    // It refuses its own peers too, so no client comes by way of it.
-    let told = [Peer {
-        name: "n2".to_owned(),
-        ..at.clone()
-    }];
-    adapter(&place, None).drain(&told).await.unwrap();
-    assert!(
-        adapter(&place, Some((USER, "wrong")))
-            .drain(&told)
-            .await
-            .is_err()
-    );
+    // The drain call is best effort, so a refused login does not fail it.
+    for credentials in [None, Some((USER, "wrong"))] {
+        let peers = std::slice::from_ref(&at);
+        adapter(&place, credentials).drain(peers).await.unwrap();
+    }
     let wrong = adapter(&place, Some((USER, "wrong")))
         .peer_view(&at)
         .await
@@ -274,4 +267,18 @@ async fn the_http_adapter_does_what_its_urls_say() {
         ..settings
     };
     assert!(matches!(Http::new(bad), Err(Error::BadSetting { .. })));
+}
+
+#[tokio::test]
+async fn peer_is_matched_by_address_when_its_id_is_unknown() {
+    let directory = tempfile::tempdir().unwrap();
+    let release = mint(directory.path());
+    let mut places = Place::cluster(directory.path(), 2);
+    let _one = places[0].start_healthy(&release.path).await;
+    let _two = places[1].start_healthy(&release.path).await;
+    places[0].id = "an-id-from-an-earlier-start".to_owned();
+    wait_seen(&adapter(&places[0], None), &peer(&places[1]), |seen| {
+        seen.online
+    })
+    .await;
 }

@@ -40,11 +40,11 @@ usage: cargo xtask <verb> [arguments]
   demo    set up, build, and roll three daemons of this machine under traffic; `--help` follows
   dist    set up, compile for hosts, and make a Debian package with unit and examples
   matrix  set up, then every cell of the crash matrix on real daemons (most of an hour)
-  measure failover [--frozen] [--count N] | handoff [--count N] | calm [--minutes N]: leadership in figures
+  measure failover | handoff | calm | away | idle | sharing | rehearsal | watchers | page | crowd: one benchmark
   bench   rolls, leadership, writes, downloads, idling and growth beside etcd, curl and their bars, from one run
   aegis [--rounds N [--from N]]: set up, then the real aegis-server 0.2.6 and 0.3.0 behind HAProxy (builds both
           once); with rounds, 0.2.6 → 0.3.0 → back so often, the leader's daemon killed in every second one
-  hosts systemd | pm2 [--aegis]: databases that one of them keeps are adopted on three hosts under load, and rolled
+  hosts systemd | pm2 [--aegis | --data]: databases that one of them keeps are adopted on three hosts under load, and rolled
           while daemons are killed, power is cut and a release is bad; as root
   fixture COMMIT: build a released commit and record its stored data as a test fixture
   upgrade build the released commits, and upgrade running clusters of them to this build

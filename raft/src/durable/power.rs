@@ -56,11 +56,16 @@ fn synced() -> MutexGuard<'static, Synced> {
 }
 
 fn names(dir: &Path) -> io::Result<BTreeMap<OsString, Id>> {
-    let entries = fs::read_dir(dir)?.map(|entry| {
+    let mut names = BTreeMap::new();
+    for entry in fs::read_dir(dir)? {
         let entry = entry?;
-        Ok((entry.file_name(), id(&entry.metadata()?)))
-    });
-    entries.collect()
+        match entry.metadata() {
+            // Another thread renamed or removed it after the listing.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            metadata => drop(names.insert(entry.file_name(), id(&metadata?))),
+        }
+    }
+    Ok(names)
 }
 
 fn id(metadata: &Metadata) -> Id {

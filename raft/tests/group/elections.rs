@@ -107,7 +107,9 @@ async fn request_vote(candidate: &Host, voter: u64, term: u64, leadership_transf
         }),
         leadership_transfer,
     });
-    let request = Request::post("/raft/v1/vote").body(Bytes::from(body.unwrap()));
+    let request = Request::post("/raft/v1/vote")
+        .header("x-heard", 0)
+        .body(Bytes::from(body.unwrap()));
     let client = candidate.member.peer_client();
     let response = client.request(voter, request.unwrap(), SOON).await.unwrap();
     assert_eq!(response.status(), StatusCode::OK);

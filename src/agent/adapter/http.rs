@@ -1,5 +1,7 @@
 //! Any database with an HTTP interface, by URLs from the host's configuration. What has no URL is not done.
 
+mod counter;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
@@ -8,13 +10,13 @@ use reqwest::{Client, Method};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+pub use self::counter::Counter;
 use super::call::{self, Answer};
 use super::{Error, Flush, HealthSample};
 use crate::agent::inventory::{Count, Inventory};
 use crate::agent::outgoing::Trust;
 use crate::base::address::without_secrets;
 use crate::base::limits::DATABASE_BACKUP_MAX;
-use crate::plans::data_policy::is_model_name;
 
 /// One URL to call, and which answers mean yes.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,65 +27,6 @@ pub struct Endpoint {
     pub method: String,
     #[serde(default = "ok")]
     pub statuses: Vec<u16>,
-}
-
-/// How to count one data model.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Counter {
-    /// Requested with GET.
-    pub url: String,
-    /// JSON pointer to a number, to an object of numbers, or to an array whose length is the count.
-    pub pointer: String,
-    /// Paths in the data directory that a rollback may restore for this model.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub files: Vec<String>,
-}
-
-impl Counter {
-    fn endpoint(&self) -> Endpoint {
-        Endpoint {
-            url: self.url.clone(),
-            method: get(),
-            statuses: ok(),
-        }
-    }
-
-    fn check(&self, model: &str) -> Result<(), Error> {
-        let is_inside =
-            |path: &String| !path.split('/').any(|part| matches!(part, "" | "." | ".."));
-        let why = if !is_model_name(model) {
-            "needs model names of lowercase letters, digits, dashes and underscores"
-        } else if !self.files.iter().all(is_inside) {
-            "needs `files` that are relative paths inside the data directory"
-        } else {
-            return self.endpoint().check();
-        };
-        Err(Error::BadSetting {
-            setting: "inventory",
-            why: why.to_owned(),
-        })
-    }
-
-    fn read(&self, model: &str, response: &Value) -> Option<Count> {
-        let single = |count| [(model.to_owned(), count)].into();
-        Some(Count::Exact(match response.pointer(&self.pointer)? {
-            Value::Array(records) => single(records.len() as u64),
-            Value::Object(counts) => {
-                let each = counts
-                    .iter()
-                    .map(|(name, count)| Some((name.clone(), count.as_u64()?)));
-                each.collect::<Option<_>>()?
-            }
-            count => single(count.as_u64()?),
-        }))
-    }
-}
-
-impl fmt::Debug for Counter {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&without_secrets(&self.url))
-    }
 }
 
 fn get() -> String {

@@ -44,8 +44,8 @@ impl Protector {
         is_recovery: &mut bool,
     ) -> Result<(), String> {
         let state = self.load().await?;
-        // After a failed update, the current binary's counts may already lack data.
         let has_leftover = state.restart.is_some();
+        // After a failed update, the current binary's counts may already lack data.
         let failed = state
             .restart
             .filter(|failed| task.is_rollback && task.is_quiesced && failed.is_started);
@@ -53,10 +53,9 @@ impl Protector {
         if has_leftover && !follows_failure {
             self.update(|state| state.restart = None).await?;
         }
-        let live = if !follows_failure {
-            self.observe().await?
-        } else {
-            None
+        let live = match follows_failure {
+            true => None,
+            false => self.observe().await?,
         };
         let is_live = live.is_some();
         let is_exact = is_live
@@ -86,7 +85,7 @@ impl Protector {
         if baseline.replicates && !self.is_holding() {
             baseline.busy.insert(REPLICATED_MODEL.to_owned());
         }
-        let mut restart = Restart {
+        let restart = Restart {
             restore: (!task.is_rollback).then(BTreeSet::new),
             files_done: task.needs_no_copy || self.data_dir_of(&baseline.launch).is_none(),
             task,
@@ -94,13 +93,23 @@ impl Protector {
             is_exact,
             is_started: follows_failure,
         };
+        self.plan_files(restart, is_live, outcome).await
+    }
+
+    /// Decides what is copied and restored, and when.
+    async fn plan_files(
+        &self,
+        mut restart: Restart,
+        is_live: bool,
+        outcome: &mut DataOutcome,
+    ) -> Result<(), String> {
         if restart.task.is_rollback {
             self.decide_rollback(&mut restart, is_live, &mut outcome.notes)
                 .await?;
         }
         if let Some(data_dir) = self
             .data_dir_of(&restart.baseline.launch)
-            .filter(|_| !restart.files_done && !*is_recovery)
+            .filter(|_| !restart.files_done && !restart.task.policy.recovery)
         {
             self.helper.run::<()>(Job::CheckRoom(data_dir)).await?;
         }

@@ -73,9 +73,8 @@ impl Apply for ApprovePlan {
         }
         let cluster = state.head.cluster.as_ref();
         let cluster = cluster.map_or("", |cluster| cluster.id.as_str());
-        let release = plan.release.as_ref();
-        let statement =
-            release.map(|of| statement(cluster, plan.id, plan.revision, of, plan.data.as_ref()));
+        let (release, data) = (plan.release.as_ref(), plan.data.as_ref());
+        let statement = release.map(|of| statement(cluster, plan.id, plan.revision, of, data));
         let statement = statement.unwrap_or_default();
         if !is_by(
             key.as_bytes(),

@@ -6,8 +6,9 @@ use std::path::Path;
 use std::process::{Output, Stdio};
 use std::time::Duration;
 
+use aegis_updates_testbed::releases::Release;
 use tokio::io::{AsyncBufReadExt, BufReader};
-use tokio::process::Command;
+use tokio::process::{Child, Command};
 
 use super::traffic::{Client, Model, STORED_MODELS, Traffic};
 use super::{NEW, OLD, SEEDED_MODELS, assert_nothing_missing, seed, server};
@@ -55,20 +56,14 @@ async fn kill_daemon_at(lab: &Path, file: &str) {
     println!("killed the daemon of db{host} at {file}");
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs the package and three hosts: cargo xtask hosts systemd --data"]
-async fn roll_and_rollback() {
+/// Installs the package beside three running databases, and returns the script that owns the hosts.
+async fn start_hosts(lab: &Path, releases: [&Release; 2]) -> Child {
     let variable = |name| std::env::var(name).expect(name);
-    let (old, new) = (server(OLD).unwrap(), server(NEW).unwrap());
-    let directory = tempfile::tempdir().unwrap();
-    let lab = &directory.path().join("lab");
     let mut setup = Command::new("bash");
     setup
         .arg(format!("{SCRIPTS}/kept.sh"))
         .args([variable("MANAGER"), variable("PACKAGE")]);
-    setup.args(
-        [&old, &new].map(|release| format!("{}={}", release.version, release.path.display())),
-    );
+    setup.args(releases.map(|release| format!("{}={}", release.version, release.path.display())));
     setup
         .env("LAB", lab)
         .env("ADOPT_ONLY", "1")
@@ -77,6 +72,17 @@ async fn roll_and_rollback() {
     let mut setup = setup.spawn().unwrap();
     let mut lines = BufReader::new(setup.stdout.take().unwrap()).lines();
     while lines.next_line().await.unwrap().expect("the setup failed") != "ready" {}
+
+    setup
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the package and three hosts: cargo xtask hosts systemd --data"]
+async fn roll_and_rollback() {
+    let (old, new) = (server(OLD).unwrap(), server(NEW).unwrap());
+    let directory = tempfile::tempdir().unwrap();
+    let lab = &directory.path().join("lab");
+    let mut setup = start_hosts(lab, [&old, &new]).await;
 
     let client = |address: String| Client {
         address,

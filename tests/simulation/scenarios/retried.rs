@@ -106,10 +106,8 @@ fn a_node_tried_again_goes_back_to_what_it_ran_before_the_plan() {
     let soaks = progress::Status::Updating {
         step: Some(Step::Soaking),
     };
-    let mut nodes = plan.nodes.iter();
-    let (node, before) = nodes
-        .find(|(_, node)| node.status == soaks)
-        .expect("a node soaks");
+    let soaking = plan.nodes.iter().find(|(_, node)| node.status == soaks);
+    let (node, before) = soaking.expect("a node soaks");
     let old = before.rollback_target.clone().expect("it has one");
     let new = plan.target_of(node).expect("the plan has a target");
     assert_ne!(old, new);

@@ -250,9 +250,7 @@ impl World {
                     self.trace.say(now, format_args!("{name} ready={ready}"));
                     self.member_mut(id).host.ready = ready;
                     self.truth.traffic(id, &self.members, now, !ready);
-                    if ready {
-                        self.judge_data(id, false);
-                    }
+                    self.judge_data(id, false);
                 }
             }
             Action::HealthProbe => {

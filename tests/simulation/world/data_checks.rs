@@ -40,7 +40,7 @@ impl World {
         Ok(Gave::Data(outcome))
     }
 
-    /// Called when a database is stopped, and when a node is marked ready.
+    /// Called when a database is stopped, and when a node's readiness changes.
     pub(super) fn judge_data(&mut self, id: MemberId, is_stop: bool) {
         let member = self.member(id);
         let ledger = &member.agent.disk;
@@ -57,7 +57,7 @@ impl World {
                 Some("is stopped while no writes are stored")
             }
             Some(Step::Verifying | Step::Rejoining | Step::Soaking)
-                if !is_stop && *checks != DataChecks::default() =>
+                if !is_stop && member.host.ready && *checks != DataChecks::default() =>
             {
                 Some("returns to rotation before its data is compared and its writes are replayed")
             }

@@ -73,14 +73,9 @@ impl World {
             && self.random.percent(25)
         {
             self.trouble_for_the_way_back();
-            return self.says(
-                "rollback of a final plan",
-                Command::RollBackPlan(RollBackPlan {
-                    plan,
-                    nodes: None,
-                    data: Default::default(),
-                }),
-            );
+            let (nodes, data) = Default::default();
+            let rollback = Command::RollBackPlan(RollBackPlan { plan, nodes, data });
+            return self.says("rollback of a final plan", rollback);
         }
         let kept = self.oracle.state.quarantine.keys().next().copied();
         if let Some(sha256) = kept.filter(|_| self.setting.operator_acts && self.random.percent(40))

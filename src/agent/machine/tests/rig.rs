@@ -337,7 +337,11 @@ impl Rig {
         }
         self.applied.sequence = observation.sequence;
         if let Report::Answered { answer, acted } = &observation.report {
-            assert!(self.ready || *acted, "every way out makes it ready first");
+            let lacks_data = self.host.ledger.missing_data.is_some();
+            assert!(
+                self.ready || *acted || lacks_data,
+                "every way out makes it ready first"
+            );
             self.applied.open.clear();
             self.applied.answered = Some(Answered {
                 answer: answer.clone(),

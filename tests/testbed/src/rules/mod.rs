@@ -1,4 +1,4 @@
-//! What must always hold, one file each (QUALITY.md §1). `judge` there is a function of one fact and of how the
+//! What must always hold, one file each (docs/internals/invariants.md). `judge` there is a function of one fact and of how the
 //! cluster stood before it, so that the simulation, the explorer, the chaos net and real daemons are judged by the
 //! same words; `check` is a function of the whole record of a run, as seen from outside the daemons. Each has a test in
 //! which a record spoiled by hand makes it fail.
