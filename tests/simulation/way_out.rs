@@ -216,12 +216,21 @@ fn what_is_printed_leads_to_one_healthy_version_from_every_ending() {
     for seed in (from..from + count).chain(MET) {
         let mut world = played(seed, false);
         // Past a point of no return the way out is a mended release, which nobody makes here.
-        let mut plans = world.oracle.state.plans.values();
-        if world.oracle.is_broken() || plans.any(|plan| plan.past_no_return) {
+        let is_past_no_return = |world: &World| {
+            world
+                .oracle
+                .state
+                .plans
+                .values()
+                .any(|plan| plan.past_no_return)
+        };
+        if world.oracle.is_broken() || is_past_no_return(&world) {
             continue;
         }
         match walk(&mut world) {
             Ok(typed) => *steps.entry(typed).or_default() += 1,
+            // Resuming an irreversible plan can cross that point too.
+            Err(why) if why == "VERSION is not known" && is_past_no_return(&world) => {}
             Err(why) => failed.push((seed, why)),
         }
     }

@@ -126,6 +126,14 @@ async fn cluster_with_users_is_checked_and_needs_no_listener() {
     let lines = format!(
         "credentials_file = {credentials:?}\n[database.environment]\nAEGIS_ADMIN_USERNAME = {user:?}\nAEGIS_ADMIN_PASSWORD = {password:?}"
     );
+    // A node with users cannot join peers that have none yet.
+    let own_health = |_: &_| r#"rejoin_evidence = "self""#.to_owned();
+    stage::configure(
+        &mut scene.cluster,
+        r#"rejoin_evidence = "peers""#,
+        own_health,
+    )
+    .await;
     stage::configure(&mut scene.cluster, "[database.environment]", |_| {
         lines.clone()
     })
