@@ -10,6 +10,7 @@ use super::{Done, Session, roll, watch};
 use crate::api::plan::{Plan, PlanStatus};
 use crate::api::plans::{CreatePlan, RollBack};
 use crate::base::text::few;
+use crate::plans::data_policy::REPLICATED_WRITES;
 
 #[derive(Debug, Clone, Default, Args)]
 pub struct DataArgs {
@@ -48,6 +49,16 @@ pub async fn rehearse(session: &Session, mut body: CreatePlan) -> Done {
     match roll::create_and_execute(session, body, &preview, false).await? {
         Some(id) => watch::watch(session, &id, PlanStatus::Cancelled).await,
         None => Ok(Exit::NeedsOperator),
+    }
+}
+
+/// A host that could not store replicated writes for the roll cannot do so for its rollback either.
+pub fn rollback_flags(plan: &Plan) -> String {
+    match &plan.data_policy {
+        Some(policy) if policy.accepts(REPLICATED_WRITES) => {
+            format!(" --accept-loss {REPLICATED_WRITES}")
+        }
+        _ => String::new(),
     }
 }
 

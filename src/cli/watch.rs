@@ -228,7 +228,8 @@ pub fn receipt(plan: &Plan, summary: Option<&Summary>) -> Vec<String> {
     }
     let can_be_undone = plan.kind == Kind::Update && plan.point_of_no_return.is_none();
     if plan.status == PlanStatus::Completed && can_be_undone && cost.away_most > 0 {
-        lines.push(format!("To undo it:  aegis-updates rollback {id}"));
+        let flags = super::data_policy::rollback_flags(plan);
+        lines.push(format!("To undo it:  aegis-updates rollback {id}{flags}"));
     }
     let is_well = |summary: &Summary| is_done && summary.verdict == Verdict::Ok;
     let update = summary.filter(|summary| is_well(summary));

@@ -48,13 +48,13 @@ impl DataPreview {
         let mut cautions = Vec::from_iter(limits.map(str::to_owned));
         if let Err(why) = self.helper.run::<()>(Job::ProbeSandbox).await {
             cautions.push(format!(
-                "the rehearsal cannot run ({why}), so the plan needs --skip-rehearsal"
+                "the rehearsal cannot run ({why}), so plans on this host need --skip-rehearsal"
             ));
         }
         if self.adapter.accepts_replication().await {
             if let Err(why) = self.helper.run::<()>(Job::ProbeListener).await {
                 cautions.push(format!(
-                    "replicated writes cannot be stored ({why}), so the plan needs --accept-loss {REPLICATED_WRITES}"
+                    "replicated writes cannot be stored ({why}), so plans on this host need --accept-loss {REPLICATED_WRITES}"
                 ));
             }
         } else if matches!(*self.adapter, Adapter::Aegis(_)) {

@@ -74,9 +74,9 @@ impl Protector {
         live: &Baseline,
     ) -> Result<Vec<String>, String> {
         let Some(data_dir) = self.data_dir_of(&live.launch) else {
-            return self
-                .without_data_dir(live)
-                .and_then(|losses| verdict::judge_upgrade(losses, &task.policy));
+            let judged = verdict::judge_upgrade(self.without_data_dir(live)?, &task.policy);
+            return judged
+                .map_err(|refusal| format!("the database runs without --data-dir, so {refusal}"));
         };
         let read = self.configured_launch.clone();
         let launch = off_runtime(move || read())
@@ -332,7 +332,7 @@ impl Protector {
 fn new_inventory(result: &TrialResult, step: usize) -> Result<&Inventory, String> {
     result
         .inventory(step)
-        .map_err(|why| format!("in the rehearsal, the new binary {why}"))
+        .map_err(|why| format!("in the rehearsal, the database {why}"))
 }
 
 fn control_inventory(result: &TrialResult) -> Result<&Inventory, String> {
