@@ -322,7 +322,9 @@ impl Protector {
                 stop_timeout: task.stop_timeout,
                 daemon: Life::of(std::process::id()),
             };
-            self.helper.run(Job::Trial(trial)).await
+            let mut result: TrialResult = self.helper.run(Job::Trial(trial)).await?;
+            result.live.fill_gaps(&baseline.inventory);
+            Ok::<_, String>(result)
         };
         ran.await
             .map_err(|why| format!("the rehearsal cannot run: {why}. {SKIP_ADVICE}"))

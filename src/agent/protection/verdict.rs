@@ -15,6 +15,18 @@ pub struct LiveCounts {
 }
 
 impl LiveCounts {
+    /// Uses an earlier count for each model that a busy database failed to report. Otherwise that
+    /// model would have no reference, and any loss in it would pass.
+    pub fn fill_gaps(&mut self, earlier: &Inventory) {
+        for inventory in [&mut self.before, &mut self.after] {
+            for (model, count) in &earlier.0 {
+                if inventory.items(model).is_none() {
+                    inventory.0.insert(model.clone(), count.clone());
+                }
+            }
+        }
+    }
+
     /// Returns what a binary on the copy lacks. Concurrent writes can cause such a difference too.
     pub fn suspected_losses(&self, on_copy: &Inventory) -> Vec<Loss> {
         let mut losses = self.before.minimum(&self.after).losses(on_copy);
@@ -170,6 +182,17 @@ mod tests {
         );
         live.torn.insert("graph".to_owned());
         assert_eq!(list(&live.restart_losses(&control)), "vault: 1 of 1");
+    }
+
+    #[test]
+    fn loss_is_found_if_the_live_database_was_too_busy_to_count() {
+        let mut live = live("", "keys=2");
+        assert!(live.suspected_losses(&inventory("vault=0")).is_empty());
+        live.fill_gaps(&inventory("vault=1"));
+        assert_eq!(
+            list(&live.suspected_losses(&inventory("vault=0"))),
+            "vault: 1 of 1"
+        );
     }
 
     #[test]

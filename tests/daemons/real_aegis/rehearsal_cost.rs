@@ -18,7 +18,7 @@ use crate::data_loss::assert_output;
 use crate::stage::{self, typed};
 use crate::support::http::request;
 
-const PATIENT: [&str; 4] = ["--nodes", "n1", "--verify", "10m"];
+const PATIENT: [&str; 4] = ["--nodes", "n1", "--verify-deadline", "10m"];
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a benchmark: cargo xtask measure rehearsal"]
