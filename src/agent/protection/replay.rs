@@ -190,7 +190,7 @@ impl Protector {
             return Ok(None);
         }
         let mut peers = BTreeSet::new();
-        // A peer whose name does not resolve may be gone for good, and must not block the others.
+        // A peer whose name does not resolve may have been removed, and must not block the others.
         for resolved in join_all(names.iter().map(lookup_host))
             .await
             .into_iter()

@@ -178,7 +178,7 @@ impl Protector {
             {
                 return Ok(());
             }
-            // A host that lost contact with the cluster is rolling back by itself.
+            // A host that lost contact with the cluster is rolling back without a plan.
             restart.task.target = binary;
             restart.task.is_rollback = true;
             restart.task.policy.recovery = true;
