@@ -72,6 +72,10 @@ impl Scanner {
     fn directory_of(&self, pid: u32) -> Option<usize> {
         let bytes = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
         let text = String::from_utf8_lossy(&bytes);
+        // A rehearsal has the database's arguments, but runs from a private tmpfs on a copy.
+        if text.starts_with("/dev/shm/") {
+            return None;
+        }
         let arguments: Vec<&str> = text.split('\0').collect();
         self.data_dirs
             .iter()

@@ -90,6 +90,8 @@ impl Redirect {
     }
 }
 
+/// Only new connections match. Connection tracking may start with this table, and would then
+/// treat an established connection as new and break it by redirecting its remaining packets.
 fn ruleset(table: &str, settings: &Settings, port: u16) -> String {
     let mut commands = vec![format!("add table inet {table} {{ flags owner; }}")];
     let Settings {
@@ -115,7 +117,7 @@ fn ruleset(table: &str, settings: &Settings, port: u16) -> String {
             };
             commands.push(format!(
                 "add rule inet {table} {chain} meta mark != {BYPASS_MARK} {family} saddr {{ {} }} {destination} \
-                 tcp dport {} dnat {family} to {family} daddr : {port}",
+                 tcp dport {} tcp flags & (syn | ack) == syn dnat {family} to {family} daddr : {port}",
                 sources.join(", "),
                 database.port(),
             ));
