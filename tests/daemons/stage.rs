@@ -112,7 +112,10 @@ pub async fn configure(cluster: &mut Cluster, lines: &str, instead: impl Fn(&Hos
         let text = std::fs::read_to_string(host.config_path()).unwrap();
         let (lines, instead) = (format!("{lines}\n"), format!("{}\n", instead(host)));
         assert!(text.contains(&lines), "{text}");
-        std::fs::write(host.config_path(), text.replace(&lines, &instead)).unwrap();
+        // The supervisor rereads the file, and must not find it half written.
+        let next = host.config_path().with_extension("next");
+        std::fs::write(&next, text.replace(&lines, &instead)).unwrap();
+        std::fs::rename(next, host.config_path()).unwrap();
         host.stop().await.unwrap();
         cluster.start_daemon(&name).unwrap();
         cluster.answers(&name).await.unwrap();

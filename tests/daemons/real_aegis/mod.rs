@@ -4,6 +4,7 @@
 mod packaged;
 mod rehearsal_cost;
 mod rolls;
+mod sessions;
 mod traffic;
 
 use std::collections::BTreeSet;
@@ -128,6 +129,7 @@ impl Scene {
             .map(|address| Client {
                 address,
                 token: None,
+                sessions: None,
             })
             .collect();
         let balancer = Haproxy::start(&cluster, Millis(200)).unwrap();
@@ -152,6 +154,7 @@ impl Scene {
             Client {
                 address,
                 token: None,
+                sessions: None,
             },
             models,
             first_id,

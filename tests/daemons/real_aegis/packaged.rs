@@ -87,6 +87,7 @@ async fn roll_and_rollback() {
     let client = |address: String| Client {
         address,
         token: None,
+        sessions: None,
     };
     let nodes = [1, 2, 3].map(|host| client(format!("10.91.0.{host}:9090")));
     let traffic = |first_id| {

@@ -2,10 +2,12 @@
 
 use std::fs;
 
+use aegis_updates_testbed::front::Front;
 use aegis_updates_testbed::releases::Recipe;
 use serde_json::json;
 
-use super::traffic::{Model, STORED_MODELS};
+use super::sessions::Sessions;
+use super::traffic::{Client, Model, STORED_MODELS, Traffic};
 use super::{NEW, SEEDED_MODELS, Scene};
 use crate::data_loss::{FAILED, NEEDS_OPERATOR, ROLLED_BACK, assert_output};
 use crate::stage::{self, HASTE, PATIENCE, typed};
@@ -138,23 +140,34 @@ async fn cluster_with_users_is_checked_and_needs_no_listener() {
         lines.clone()
     })
     .await;
-    let is_ok = async || {
-        typed(&scene.cluster, "n1", &["status"])
-            .await
-            .stdout
-            .starts_with(b"OK")
-            .then_some(())
-    };
-    wait_for(PATIENCE, "every host has reported", is_ok).await;
     let restart = [&["--yes", "restart"], &HASTE[..]].concat();
-    assert_output(&typed(&scene.cluster, "n1", &restart).await, 0, &[]);
+    // It is refused with status 3 until every host has reported its database.
+    let restarted = wait_for(PATIENCE * 3, "the restart is accepted", async || {
+        Some(typed(&scene.cluster, "n1", &restart).await)
+            .filter(|output| output.status.code() != Some(3))
+    });
+    assert_output(&restarted.await, 0, &[]);
 
+    let login = json!({ "username": user, "password": password });
+    let sessions = Some(Sessions::new(scene.cluster.databases(), login).into());
+    let client = Client {
+        address: scene.balancer.address().to_string(),
+        token: None,
+        sessions,
+    };
+    // With users, SQL is not replicated. Documents stay unchanged, so the rollback needs no flag.
+    let traffic = Traffic::start(
+        client,
+        &[Model::Keys, Model::TimeSeries, Model::Graph],
+        1000,
+    );
     assert_output(
         &scene.roll(&[]).await,
         0,
         &["replicates nothing", "a rollback would lose"],
     );
     assert_output(&scene.roll_back(&[]).await, 0, &["restored documents"]);
+    traffic.finish(&mut scene.written).await;
     for node in &mut scene.nodes {
         let session = node
             .post(

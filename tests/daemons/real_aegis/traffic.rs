@@ -38,6 +38,8 @@ pub type Written = BTreeMap<Model, BTreeSet<u64>>;
 pub struct Client {
     pub address: String,
     pub token: Option<String>,
+    /// Used instead of `token` behind a balancer.
+    pub sessions: Option<Arc<super::sessions::Sessions>>,
 }
 
 impl Client {
@@ -58,10 +60,11 @@ impl Client {
         if let Some(body) = body {
             request = request.json(&body);
         }
-        let response = request
-            .send()
-            .await
-            .and_then(reqwest::Response::error_for_status);
+        let sent = match &self.sessions {
+            Some(sessions) => sessions.send(request).await,
+            None => request.send().await,
+        };
+        let response = sent.and_then(reqwest::Response::error_for_status);
         let response = response.map_err(|error| format!("{error:?}"))?;
         response.json().await.map_err(|error| error.to_string())
     }
