@@ -2,7 +2,7 @@
 //!
 //! Daemons stop at different log indexes. One member may have applied an entry with the old build
 //! that another applies with this one, and the two builds record different facts and fields for
-//! it. The members would then disagree on the state digest and the journal chain for good.
+//! it. Their state digests and journal chains would then never match again.
 //!
 //! The first leader therefore commits its own state and the end of its journal before it opens its
 //! term, and every member replaces its copy. No committed entry is lost, because the leader has

@@ -117,7 +117,7 @@ impl Turn<'_> {
     /// The last part before the swap. Returns `None` when it is done.
     pub fn protect_data(&mut self, work: &Work) -> Option<Flow> {
         let task = task(work, self.ledger.is_quiesced).filter(|_| work.protection.is_none())?;
-        // Persisted first, so that a crash during the effect cannot leave writes stored for good.
+        // Persisted first, so that the stored writes are replayed even if the daemon crashes here.
         self.ledger.holds_writes = true;
         Some(self.run_for_work(Effect::Data(DataEffect::Protect(task))))
     }
