@@ -132,7 +132,8 @@ impl MaintenanceService {
             config.snapshot.approval_timeout,
         ];
         if timeouts.contains(&Duration::ZERO) {
-            let detail = "a timeout of nothing lets nothing happen".to_owned();
+            let detail =
+                "proposal_timeout and approval_timeout must be greater than zero".to_owned();
             return Err(Error::new("malformed_duration", detail));
         }
         Ok(Self {
@@ -161,7 +162,8 @@ impl MaintenanceService {
         };
         let pending = self.snapshots().await?.pending;
         if pending >= self.config.snapshot.max_proposals {
-            let detail = format!("{pending} snapshots wait already");
+            let detail =
+                format!("too many state snapshots are pending ({pending}); wait for one to finish");
             return Err(Error::new("too_many_snapshots", detail));
         }
         let client = self.client()?.because(format!("for {authority}"));
@@ -173,7 +175,12 @@ impl MaintenanceService {
     /// Members say by themselves what they hold. Waits until a majority found the same records there.
     pub async fn approve_snapshot(&self, proposal_id: &str) -> Result<(), Error> {
         let id = proposal_id.parse();
-        let id = id.map_err(|_| Error::new("unknown_snapshot", format!("no `{proposal_id}`")))?;
+        let id = id.map_err(|_| {
+            Error::new(
+                "unknown_snapshot",
+                format!("invalid state snapshot ID `{proposal_id}`"),
+            )
+        })?;
         self.taken(Some(id)).await.map(drop)
     }
 
@@ -194,7 +201,7 @@ impl MaintenanceService {
         let (Some(state_digest), Some(journal)) = (taken.digest, taken.chain) else {
             let why = taken
                 .detail
-                .unwrap_or_else(|| "it was not taken".to_owned());
+                .unwrap_or_else(|| "the state snapshot was aborted".to_owned());
             return Err(Error::new(
                 "snapshot_aborted",
                 format!("{}: {why}", taken.id),
@@ -272,7 +279,7 @@ impl MaintenanceService {
     /// From the source in the configuration.
     pub async fn fetch_fresh(&self, key: &str) -> Result<Vec<u8>, Error> {
         let source = self.config.cache.source.as_ref().ok_or_else(|| {
-            let detail = "cache.source does not say where values come from".to_owned();
+            let detail = "failed to fetch the value: cache.source is not configured".to_owned();
             Error::new("no_source", detail)
         })?;
         source(key.to_owned()).await
@@ -320,7 +327,7 @@ impl MaintenanceService {
             let known = self.snapshots().await?;
             let mut snapshots = known.snapshots.into_iter();
             let found = snapshots.find(|snapshot| id.is_none_or(|id| snapshot.id == id));
-            let unknown = || Error::new("unknown_snapshot", "there is no such snapshot".to_owned());
+            let unknown = || Error::new("unknown_snapshot", "state snapshot not found".to_owned());
             let found = found.ok_or_else(unknown)?;
             if !found.status.is_open() {
                 return Ok(found);
@@ -329,7 +336,7 @@ impl MaintenanceService {
                 (is_fenced, end) = (true, Instant::now() + approval_timeout);
             }
             if Instant::now() >= end {
-                let detail = format!("{} has not ended yet", found.id);
+                let detail = format!("timed out waiting for state snapshot {}", found.id);
                 return Err(Error::new("timeout", detail));
             }
             sleep(PAUSE).await;
@@ -347,7 +354,7 @@ fn digest(known: &Snapshots) -> Result<Hash32, Error> {
     let unread = || {
         Error::new(
             "internal",
-            "the member could not read its records".to_owned(),
+            "the member failed to read the cluster state".to_owned(),
         )
     };
     known.records.ok_or_else(unread)

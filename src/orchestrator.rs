@@ -174,7 +174,7 @@ impl UpdateOrchestrator {
         std::thread::scope(|scope| scope.spawn(work).join()).unwrap_or_else(|_| {
             Err(Error::new(
                 "internal",
-                "the call's thread ended early".to_owned(),
+                "the request thread panicked".to_owned(),
             ))
         })
     }
@@ -189,7 +189,7 @@ pub(crate) fn control_socket() -> PathBuf {
 pub(crate) fn connect(socket: &Path) -> Result<Client, Error> {
     if !socket.exists() {
         let detail = format!(
-            "no daemon answers at {}; is aegis-updates serving?",
+            "the control socket {} does not exist; check that the aegis-updates daemon is running",
             socket.display()
         );
         return Err(Error::new("no_daemon", detail));
@@ -216,7 +216,10 @@ async fn completed(client: &Client, id: &str) -> Result<(), Error> {
             PlanStatus::Cancelled => Some("plan_cancelled"),
         };
         if let Some(code) = ended {
-            let detail = plan.detail.as_deref().unwrap_or("see the plan's events");
+            let detail = plan
+                .detail
+                .as_deref()
+                .unwrap_or("no reason was recorded; see the journal");
             return Err(Error::new(code, format!("plan {id}: {detail}")));
         }
         tokio::time::sleep(Duration::from_millis(200)).await;

@@ -1,16 +1,16 @@
-# One host of a cluster, in two containers: `database` keeps the database running, `updates` is the daemon and may be
-# replaced at any time. Before the first start, put the database's program into the volume `program` as aegis-server,
-# config.toml beside this file, and form or join the cluster:
+# One cluster host in two containers. `database` supervises the database. `updates` runs the daemon and can be replaced at
+# any time. Before the first start, copy the database binary into the `program` volume as aegis-server, put config.toml
+# next to this file, and create or join the cluster:
 #   docker compose run --rm updates cluster init          (or: cluster join --join-token-file FILE)
-# In config.toml: install_path = "/opt/aegis/aegis-server", data_dir = "/var/lib/aegis-updates" and manager = "own".
+# In config.toml, set install_path = "/opt/aegis/aegis-server", data_dir = "/var/lib/aegis-updates" and manager = "own".
 services:
   database:
     build: { context: ., dockerfile: Containerfile }
     image: aegis-updates
-    # Not `init: true`: this process itself must hear that the container is to stop.
+    # Do not set `init: true`. The supervisor must receive the container's stop signal directly.
     command: [run-database, --foreground]
     restart: always
-    # A database that is killed while it saves loses data.
+    # Killing the database while it is saving loses data.
     stop_grace_period: 5m
     network_mode: host
     volumes: &volumes
@@ -24,7 +24,7 @@ services:
     command: [serve]
     restart: always
     network_mode: host
-    # It looks at the database's process and signals it.
+    # The daemon inspects and signals the database process.
     pid: service:database
     cap_add: [SYS_PTRACE]
     volumes: *volumes

@@ -1,4 +1,4 @@
-# What an on-call person should hear of. Each daemon tells of its own host; what the cluster waits for, its leader.
+# Alert rules for aegis-updates. Each daemon reports its own host. Only the leader reports what the cluster is waiting for.
 groups:
   - name: aegis-updates
     rules:
@@ -7,52 +7,52 @@ groups:
         for: 1m
         labels: { severity: page }
         annotations:
-          summary: Something stays as it is until a person does something
-          description: "`aegis-updates status` says what, and what to type."
+          summary: aegis-updates needs an operator
+          description: "Run `aegis-updates status` to see the problem and the suggested commands."
       - alert: AegisUpdatesNoLeader
         expr: max(aegis_updates_has_leader) == 0
         for: 1m
         labels: { severity: page }
         annotations:
-          summary: The daemons have no majority
-          description: Databases go on as they are, and no plan does. `aegis-updates status` on any host names who is silent.
+          summary: The aegis-updates daemons have no leader
+          description: The databases keep running, but plans cannot progress. Run `aegis-updates status` on any host to list the unreachable daemons.
       - alert: AegisUpdatesDaemonDown
         expr: up{job="aegis-updates"} == 0
         for: 5m
         labels: { severity: ticket }
         annotations:
-          summary: "The daemon at {{ $labels.instance }} is silent"
-          description: "Its database is looked after by nobody: `systemctl start aegis-updates` there."
+          summary: "The daemon at {{ $labels.instance }} is unreachable"
+          description: "The database on that host is not being monitored and cannot be updated. Run `systemctl start aegis-updates` there."
       - alert: AegisNodeOutOfBalancer
         expr: aegis_updates_node_in_balancer == 0 unless on() aegis_updates_plan_status{kind="drain"}
         for: 15m
         labels: { severity: ticket }
         annotations:
-          summary: "{{ $labels.node }} has taken no requests for a quarter of an hour"
-          description: "`aegis-updates explain` says what it waits for."
+          summary: "{{ $labels.node }} has been out of rotation for 15 minutes"
+          description: "Run `aegis-updates explain` to see what the node is waiting for."
       - alert: AegisTwoVersions
         expr: count(count by (version) (aegis_updates_node_info)) > 1
         for: 1h
         labels: { severity: ticket }
         annotations:
-          summary: The nodes have run different versions for an hour
-          description: "`aegis-updates status` has the commands that lead to one."
+          summary: The nodes have been running different versions for an hour
+          description: "Run `aegis-updates status` for the commands that return the cluster to one version."
       - alert: AegisUpdatesDiskLow
         expr: aegis_updates_disk_free_bytes < 2e9
         for: 15m
         labels: { severity: ticket }
         annotations:
-          summary: "{{ $labels.node }} has little room for releases and backups"
-          description: A roll is refused before it begins where the room is not enough.
+          summary: "{{ $labels.node }} is low on disk space for releases and previous binaries"
+          description: Free up disk space. A roll does not start if a host has too little.
       - alert: AegisUpdatesCertificateEnds
         expr: aegis_updates_certificate_expiry_seconds < 14 * 86400
         labels: { severity: ticket }
         annotations:
-          summary: "The API's certificate at {{ $labels.instance }} ends within two weeks"
-          description: Replace its files; the daemon reads them again by itself.
+          summary: "The API certificate at {{ $labels.instance }} expires within 14 days"
+          description: Replace the certificate and key files. The daemon reloads them automatically.
       - alert: AegisUpdatesTokenEnds
         expr: min(aegis_updates_token_expiry_seconds) < 7 * 86400
         labels: { severity: ticket }
         annotations:
-          summary: A token ends within a week
-          description: "`aegis-updates token list` says whose, and `aegis-updates token rotate ID` renews it."
+          summary: An API token expires within 7 days
+          description: "Run `aegis-updates token list` to find the token and `aegis-updates token rotate ID` to renew it."

@@ -1,4 +1,4 @@
-# Each daemon answers at its probe listener. Beyond its own host it asks for a token:
+# Each daemon serves metrics on its probe listener. Unless that listener is bound to loopback, it requires a token:
 # `aegis-updates token create --id prometheus --role viewer`
 scrape_configs:
   - job_name: aegis-updates

@@ -8,6 +8,7 @@ use utoipa::ToSchema;
 
 use crate::base::ids::MemberId;
 
+/// The role of an API token, which determines what the token may do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Role {
@@ -15,7 +16,7 @@ pub enum Role {
     Operator,
     Approver,
     Admin,
-    /// A database node's own agent.
+    /// The role of the daemons' own actions. It cannot call any API route.
     Node,
 }
 
@@ -72,7 +73,7 @@ impl FromStr for Role {
     fn from_str(text: &str) -> Result<Self, String> {
         let found = Self::ALL.into_iter().find(|role| role.name() == text);
         found.ok_or_else(|| {
-            format!("`{text}` is not a role; one of viewer, operator, approver, admin, node")
+            format!("invalid role `{text}`: expected viewer, operator, approver, admin or node")
         })
     }
 }

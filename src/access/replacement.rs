@@ -4,16 +4,18 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// One that the approvers have signed, and that waits for its epoch.
+/// An administrator replacement that the approvers have signed and that takes effect at a later
+/// identity epoch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[schema(as = AdminReplacement)]
 pub struct Replacement {
-    /// Ids of their tokens.
+    /// The token ID of the administrator who is being replaced.
     pub old: String,
+    /// The token ID of the new administrator.
     pub new: String,
-    /// The identity epoch from which on the old one's token opens nothing.
+    /// The identity epoch at which the old administrator's token stops working.
     pub epoch: u64,
-    /// When it was handed in, in Unix milliseconds.
+    /// When the replacement was submitted, in Unix milliseconds.
     pub wall_ms: u64,
 }
 

@@ -108,7 +108,7 @@ impl fmt::Debug for JoinTicket {
 impl fmt::Display for MalformedTicket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(
-            "this is not a join token; copy the whole line that `cluster join-token` printed",
+            "invalid join token; copy the whole line that `aegis-updates cluster join-token` printed",
         )
     }
 }

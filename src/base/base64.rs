@@ -15,7 +15,7 @@ const LENGTH_MAX: usize = 1 << 20;
 pub struct Base64(Vec<u8>);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("it is no base64, or too long")]
+#[error("the value is not valid base64 or is longer than 1 MiB")]
 pub struct Malformed;
 
 serde_as_text!(Base64);
@@ -23,7 +23,7 @@ described_as_text!(
     Base64,
     "^([A-Za-z0-9+/]{4})*([A-Za-z0-9+/][AQgw]==|[A-Za-z0-9+/]{2}[AEIMQUYcgkosw048]=)?$",
     "MCowBQYDK2VwAyEAGb9ECWmEzf6FQbrBZ9w7lshQhqowtrbLDFw4rXAxZuE=",
-    "Bytes, in base64."
+    "Base64-encoded bytes."
 );
 
 impl Base64 {

@@ -68,7 +68,7 @@ impl fmt::Debug for Digest {
 
 impl fmt::Display for Malformed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a SHA-256 digest is written as 64 hexadecimal digits")
+        f.write_str("a SHA-256 digest must be 64 hexadecimal digits")
     }
 }
 
@@ -89,7 +89,7 @@ described_as_text!(
     Digest,
     "^[0-9a-f]{64}$",
     "9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08",
-    "A SHA-256 in hexadecimal."
+    "A SHA-256 digest in hexadecimal."
 );
 
 #[cfg(test)]

@@ -86,7 +86,7 @@ impl fmt::Display for MalformedDuration {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "`{}` is not a duration; write for example 500ms, 30s, 5m, 2h or 7d",
+            "`{}` is not a duration; use a number and a unit, such as 500ms, 30s, 5m, 2h or 7d",
             self.0
         )
     }

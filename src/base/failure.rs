@@ -5,6 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+/// The category of a failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 #[schema(as = FailureClass)]
@@ -18,7 +19,7 @@ pub enum Class {
     HealthGateFailed,
     RejoinFailed,
     Unreachable,
-    /// Nobody may serve between the old release and the new one, and a node is apart from the others.
+    /// A hard fork needs every node to stop serving, but one node is unreachable.
     PartitionRequired,
     ReleaseRevoked,
     ManualRollbackRequested,

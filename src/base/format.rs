@@ -29,7 +29,7 @@ impl<T> Versioned<T> {
 /// A document was written by a newer release.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "it is in stored format {found}, and this version of aegis-updates reads formats up to {CURRENT}; \
+    "the file uses stored format {found}, but this version of aegis-updates reads formats up to {CURRENT}; \
      install the newer version that wrote it"
 )]
 pub struct TooNew {

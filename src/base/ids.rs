@@ -18,7 +18,7 @@ pub struct NodeName(Arc<str>);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MalformedName(pub String);
 
-/// The number of a Raft member: assigned, never typed, never used twice.
+/// The ID of a Raft member. The cluster assigns it and never reuses it.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema,
 )]
@@ -144,7 +144,7 @@ impl fmt::Display for Generation {
 
 impl fmt::Display for MalformedName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "`{}` is not a well-formed name", self.0)
+        write!(f, "`{}` is not a valid name or ID", self.0)
     }
 }
 
@@ -155,22 +155,16 @@ described_as_text!(
     NodeName,
     "^[a-z0-9][a-z0-9-]{0,62}$",
     "node-1",
-    "The name of a node, or the id of a token."
+    "A node name or a token ID."
 );
 
-numbered!(
-    PlanId,
-    "p",
-    "^p-[1-9][0-9]{0,17}$",
-    "p-17",
-    "The id of a plan."
-);
+numbered!(PlanId, "p", "^p-[1-9][0-9]{0,17}$", "p-17", "A plan ID.");
 numbered!(
     SnapshotId,
     "s",
     "^s-[1-9][0-9]{0,17}$",
     "s-3",
-    "The id of a snapshot."
+    "A state snapshot ID."
 );
 
 #[cfg(test)]

@@ -6,13 +6,14 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// Only grows, and only by an operator's command: members of two builds apply the same entries alike.
+/// The cluster version, which determines the Raft log entries that members may write and how they
+/// apply them. It never decreases, and only an operator can raise it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(transparent)]
 #[schema(as = ClusterVersion)]
 pub struct Cluster(pub u32);
 
-/// The cluster versions at which a daemon can be a member.
+/// The range of cluster versions that a daemon supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Supported {
     pub oldest: Cluster,
@@ -59,7 +60,7 @@ impl Supported {
             false => "older",
         };
         Err(format!(
-            "the cluster is at version {version}, and this daemon supports {self}; start the {which} daemon"
+            "the cluster is at version {version}, but this daemon supports {self}; start the {which} daemon"
         ))
     }
 }

@@ -11,13 +11,13 @@ const WORDS = {
 };
 // For whoever sees this page for the first time.
 const MEANINGS = {
-  ok: "No update is running, and nothing needs you.",
-  updating: "The nodes get the new release in turn.",
-  restarting: "The databases restart in turn.",
-  maintenance: "Somebody has taken this node out of the balancer, to work on its host.",
-  going_back: "The nodes return to the release that they ran before.",
-  attention: "This stays as it is until somebody acts.",
-  no_quorum: "This is about the updater: a database serves on without its daemon. Until most daemons answer, nothing can be updated or undone.",
+  ok: "No update is in progress and no action is needed.",
+  updating: "A rolling update is in progress.",
+  restarting: "A rolling restart is in progress.",
+  maintenance: "An operator has drained a node for host maintenance.",
+  going_back: "The nodes are being rolled back to their previous release.",
+  attention: "An operator must act to resolve this.",
+  no_quorum: "The databases keep running without their daemons. Updates and rollbacks are blocked until a majority of the daemons is reachable.",
 };
 const COLOURS = { ok: "good", attention: "bad", no_quorum: "bad" };
 // Between these a node is out of the balancer.
@@ -110,10 +110,10 @@ function sentence(wait) {
 
 function command(help) {
   // Browsers keep the clipboard from pages without TLS, but for this machine's own.
-  const copy = element("button", { className: "quiet", textContent: "copy", type: "button", hidden: !navigator.clipboard });
+  const copy = element("button", { className: "quiet", textContent: "Copy", type: "button", hidden: !navigator.clipboard });
   copy.addEventListener("click", async () => {
     await navigator.clipboard.writeText(help.command);
-    copy.textContent = "copied";
+    copy.textContent = "Copied";
   });
   return element("p", { className: "help" },
     element("span", { textContent: `${capital(help.when)}:` }), element("code", { textContent: help.command }), copy);
@@ -128,24 +128,24 @@ function showWaits({ verdict, waits }) {
   }).filter((wait) => wait.childNodes.length > 0);
   const more = shown.length - WAITS_SHOWN;
   if (more > 0) parts.push(command({ when: `and ${more} more`, command: "aegis-updates explain" }));
-  const heading = COLOURS[verdict] === "bad" && parts.length ? [element("h2", { textContent: "What to do" })] : [];
+  const heading = COLOURS[verdict] === "bad" && parts.length ? [element("h2", { textContent: "Next steps" })] : [];
   fill($("waits"), [...heading, ...parts]);
 }
 
 // An approval is signed with a key on the approver's own machine, so there is a command for it and no button.
 function approval(plan, waits) {
   const { id, approved_by: by, approvals_missing: missing } = plan;
-  const nodes = plan.asked_nodes ? few(plan.asked_nodes) : "every node";
+  const nodes = plan.asked_nodes ? few(plan.asked_nodes) : "all nodes";
   const risks = [
-    plan.strategy.hard_fork && "It is a hard fork: nobody is served for a moment.",
-    plan.point_of_no_return && "It is irreversible: once the first node restarts, there is no way back.",
+    plan.strategy.hard_fork && "This is a hard fork: the cluster will be briefly unavailable.",
+    plan.point_of_no_return && "This update is irreversible: it cannot be rolled back after the first node restarts.",
   ];
   const given = `${by.length} of ${plan.approvals_needed} approvals${by.length ? `: ${by.join(", ")}` : ""}.`;
   const helps = waits.find((wait) => wait.code === "not_approved" && wait.subject === id)?.help ?? [];
   return element("div", {},
     line(`${id}: ${person(plan.creator)} wants to roll ${plan.version} on ${nodes}. ${risks.filter(Boolean).join(" ")}`),
-    line(missing.length ? `${given} It cannot begin without ${missing.join(" and ")}.` : given),
-    line(`from ${plan.binary_url}`, "faint"), line(`SHA-256 ${plan.sha256}`, "faint"), ...helps.map(command));
+    line(missing.length ? `${given} Waiting for approval from ${missing.join(" and ")}.` : given),
+    line(`Source: ${plan.binary_url}`, "faint"), line(`SHA-256: ${plan.sha256}`, "faint"), ...helps.map(command));
 }
 
 async function showApprovals({ waits }) {
@@ -155,7 +155,7 @@ async function showApprovals({ waits }) {
   const ids = waiting.map((plan) => plan.id).join();
   if (ids !== awaited) $("approvals").open = waiting.length > 0;
   awaited = ids;
-  const none = [line("No plan waits for approval. Who approved earlier ones stands under “What happened”.", "faint")];
+  const none = [line("No plans are awaiting approval. Earlier approvals are listed under “Journal”.", "faint")];
   fill($("approvals").lastElementChild, waiting.length ? waiting.map((plan) => approval(plan, waits)) : none);
 }
 
@@ -221,9 +221,9 @@ function showNodes(nodes, steps) {
   const [from, until] = [Math.min(...begins), Math.max(...ends)];
   $("nodes").replaceChildren(...shown.map((node) => {
     const long = node.left_ms >= 1000 ? ` for another ${told(node.left_ms)}`
-      : node.for_ms >= 1000 ? `, for ${told(node.for_ms)}` : "";
+      : node.for_ms >= 1000 ? ` (${told(node.for_ms)})` : "";
     const balancer = node.in_balancer == null ? "" : node.in_balancer ? "in" : "out";
-    const title = { in: "in the balancer", out: "out of the balancer" }[balancer] ?? "its daemon is silent";
+    const title = { in: "In rotation", out: "Out of rotation" }[balancer] ?? "Daemon unreachable";
     const row = element("li", { className: /^(is not healthy|does not serve)/.test(node.doing) ? "ill" : "" },
       element("span", { className: `dot ${balancer}`, title }),
       element("span", { className: "name", textContent: node.node }),
@@ -238,12 +238,12 @@ function showNodes(nodes, steps) {
   const versions = new Map();
   for (const { version } of sorted.slice(shown.length)) versions.set(version, (versions.get(version) ?? 0) + 1);
   const rest = [...versions].map(([version, count]) => `${count} on ${version ?? "an unknown version"}`).join(", ");
-  $("all").textContent = showsAll ? "fewer" : `show ${shown.length ? `the other ${more}` : "them"}: ${rest}`;
+  $("all").textContent = showsAll ? "Show fewer" : `Show ${shown.length ? `${more} more` : "all"}: ${rest}`;
   $("legend").hidden = begins.length === 0;
-  $("span").textContent = begins.length ? `Left to right, ${told(until - from)} in time:` : "";
+  $("span").textContent = begins.length ? `Timeline (${told(until - from)}):` : "";
   const count = (answer) => nodes.filter((node) => (node.in_balancer ?? null) === answer).length;
-  const served = `${count(true)} of ${nodes.length} nodes get requests`;
-  $("served").textContent = count(null) ? `At least ${served}; for ${count(null)} more it is not known` : served;
+  const served = `${count(true)} of ${nodes.length} nodes in rotation`;
+  $("served").textContent = count(null) ? `At least ${served}; ${count(null)} unknown` : served;
 }
 
 function button(text, plan, title, effect, act) {
@@ -275,7 +275,7 @@ function showActs(summary) {
   const lives = live ? [live, ...summary.beside] : [];
   if (!isPaused && summary.verdict !== "maintenance") {
     acts.push(...lives.map((plan) => button(lives.length > 1 ? `Pause ${plan}` : "Pause", plan, "Pause this plan?",
-      "No further node is taken. The one in hand is put back, or finished.", steer(plan, "pause"))));
+      "No further nodes are started. A node in progress is finished or reverted first.", steer(plan, "pause"))));
   }
   // After a loss of quorum a person has to say which way.
   const goOn = (reason) => steer(live, "resume")(reason).catch((error) => {
@@ -285,15 +285,15 @@ function showActs(summary) {
   // What still holds it up would pause it again at once.
   const helps = summary.waits.flatMap((wait) => wait.help).map((help) => `${help.command} `);
   if (helps.some((help) => help.includes(`plan resume ${live} `))) {
-    acts.push(button("Go on", live, "Let this plan go on?", "It goes on where it stands.", goOn));
+    acts.push(button("Resume", live, "Resume this plan?", "The plan continues from where it was paused.", goOn));
   }
   const isBack = summary.verdict === "going_back";
   if (update && !isBack && !update.past_no_return && (live === update.plan || (!live && update.back.length > 0))) {
     const lost = update.gives_up_writes_on.length
-      ? ` What clients wrote on ${few(update.gives_up_writes_on)} since the update is given up.` : "";
-    const nodes = update.back.length ? few(update.back) : "every node that was updated";
-    acts.push(button(`Undo: back to ${update.from}`, update.plan, `Go back from ${update.to} to ${update.from}?`,
-      `Back to what ran before, one after the other: ${nodes}.${lost}`, steer(update.plan, "rollback")));
+      ? ` Data written to ${few(update.gives_up_writes_on)} since the update will be lost.` : "";
+    const nodes = update.back.length ? few(update.back) : "all updated nodes";
+    acts.push(button(`Roll back to ${update.from}`, update.plan, `Roll back from ${update.to} to ${update.from}?`,
+      `The previous release is restored on ${nodes}, one node after another.${lost}`, steer(update.plan, "rollback")));
   }
   const canAct = role !== "viewer" && summary.verdict !== "no_quorum";
   fill($("acts"), canAct ? acts : []);
@@ -304,12 +304,12 @@ async function showPlan(id) {
   const parts = [];
   if (id) {
     const { plan } = await read(`/plans/${id}`);
-    const what = plan.version ? `${plan.id} rolled ${plan.version}` : `${plan.id}, a ${plan.kind}`;
+    const what = plan.version ? `${plan.id}: update to ${plan.version}` : `${plan.id}: ${plan.kind}`;
     const took = plan.took_ms == null ? "" : ` after ${told(plan.took_ms)}`;
     const why = plan.detail ? `: ${plan.detail}` : "";
     const approved = plan.approved_by.length ? `, approved by ${plan.approved_by.join(" and ")}` : "";
-    parts.push(element("span", { textContent: `${what}, by ${person(plan.creator)}${approved}. ${plan.status}${took}${why}` }),
-      " ", element("a", { href: "#", textContent: "back to now" }));
+    parts.push(element("span", { textContent: `${what}, created by ${person(plan.creator)}${approved}. ${plan.status}${took}${why}` }),
+      " ", element("a", { href: "#", textContent: "Back to current status" }));
   }
   $("plan").replaceChildren(...parts);
 }
@@ -319,15 +319,15 @@ function showLast({ newest_update: update, not_begun: tried, verdict, progress }
   const parts = [];
   const tell = (plan, what, why, isSetback) => parts.push(
     element("p", {}, element(isSetback ? "strong" : "span", { textContent: what }), " ",
-      element("a", { href: `#${plan}`, textContent: "its steps" })),
-    ...(why ? [line(`Why: ${why}`)] : []));
+      element("a", { href: `#${plan}`, textContent: "View steps" })),
+    ...(why ? [line(`Reason: ${why}`)] : []));
   const ago = ({ ended_ms_ago: ms }) => (ms < 5000 ? "just now" : `${told(ms)} ago`);
   const isShown = !progress && ["ok", "attention"].includes(verdict);
   if (isShown && tried) {
-    tell(tried.plan, `The update to ${tried.to} failed ${ago(tried)}, before it touched any node.`, tried.why, true);
+    tell(tried.plan, `The update to ${tried.to} failed ${ago(tried)}, before any node was changed.`, tried.why, true);
   } else if (isShown && update?.ended_ms_ago != null) {
     const ends = { Failed: "failed", Cancelled: "was cancelled" };
-    const end = update.taken_back_by ? "was taken back" : ends[update.status];
+    const end = update.taken_back_by ? "was rolled back" : ends[update.status];
     const what = end ? `The update to ${update.to} ${end} ${ago(update)}.`
       : `Last update: ${update.from} → ${update.to}, ${ago(update)}, by ${update.by}.`;
     tell(update.plan, what, update.detail, Boolean(end));
@@ -341,7 +341,7 @@ function showHeader({ verdict, headline, progress, beside, cluster, waits, stale
   document.title = `${WORDS[verdict]} · ${cluster}`;
   const [what, ...why] = verdict === "attention" ? headline.split(": ") : [headline];
   const isAsked = verdict === "ok" && waits.some((wait) => wait.code === "not_approved");
-  const meaning = isAsked ? "An update waits for approval: see below." : MEANINGS[verdict];
+  const meaning = isAsked ? "An update is awaiting approval. See below." : MEANINGS[verdict];
   const words = { cluster, verdict: WORDS[verdict], what, why: why.join(": "), meaning };
   for (const [id, text] of Object.entries(words)) fill($(id), text ? [new Text(text)] : []);
   const moves = ["updating", "restarting", "going_back"].includes(verdict) && !beside.length && progress;
@@ -352,7 +352,7 @@ function showHeader({ verdict, headline, progress, beside, cluster, waits, stale
     $("left").textContent = `${progress.done} of ${progress.total} nodes done${left}`;
   }
   $("stale").hidden = stale == null;
-  $("stale").textContent = `What is shown here was last confirmed ${told(stale ?? 0)} ago.`;
+  $("stale").textContent = `This data may be stale. It was last confirmed ${told(stale ?? 0)} ago.`;
 }
 
 async function showJournal() {
@@ -370,10 +370,10 @@ async function showReleases() {
   if (!$("releases").open) return;
   const { url, releases, uploads } = await ask("GET", "/releases");
   const rows = releases.map((release) => {
-    const runs = release.runs_on.length ? `runs on ${few(release.runs_on)}` : release.not_for_us ?? "";
+    const runs = release.runs_on.length ? `running on ${few(release.runs_on)}` : release.not_for_us ?? "";
     return [release.version, runs, release.notes ?? ""];
   }).concat(uploads.map((upload) => [upload.version, "uploaded", ""]));
-  const none = [["-", url ? "the repository has none" : "this cluster trusts no release repository", ""]];
+  const none = [["-", url ? "The repository has no releases" : "No release repository is configured", ""]];
   $("releases").querySelector("tbody").replaceChildren(...(rows.length ? rows : none).map((cells) =>
     element("tr", {}, ...cells.map((text) => element("td", { textContent: text })))));
 }
@@ -382,7 +382,7 @@ function complain(place, error) {
   place.hidden = false;
   place.textContent = error instanceof Refused
     ? `${capital(error.message)}.${error.remedy ? ` ${capital(error.remedy)}.` : ""}`
-    : "This daemon does not answer. What is shown is old; another member's address shows the same page.";
+    : "This daemon is unreachable, so the data shown is stale. Open this page on another member.";
 }
 
 // While nothing is at work, the event stream says when something begins. It is left at its first event, so that a page

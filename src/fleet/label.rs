@@ -18,7 +18,7 @@ described_as_text!(
     Label,
     "^[a-z0-9][a-z0-9-]{0,62}=[a-z0-9][a-z0-9-]{0,62}$",
     "role=replica",
-    "A key and its value."
+    "A node label in the form `KEY=VALUE`."
 );
 
 impl FromStr for Label {
@@ -30,7 +30,7 @@ impl FromStr for Label {
             let (key, value) = (key.parse().ok()?, value.parse().ok()?);
             Some(Self { key, value })
         };
-        read().ok_or("a label is KEY=VALUE in small letters, digits and dashes, as in role=replica")
+        read().ok_or("a label must be KEY=VALUE using lowercase letters, digits and dashes, such as role=replica")
     }
 }
 

@@ -33,19 +33,20 @@ pub struct Sample {
     pub remarks: Remarks,
 }
 
-/// What a host says of its database for people. Nothing is decided on it.
+/// Diagnostic details that a host reports about its database. They are informational and do not
+/// affect any decision.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct Remarks {
-    /// Why it is not healthy: its last answer, or what kept it from answering.
+    /// Why the database is unhealthy: its last response, or the error that prevented one.
     pub unwell: Option<String>,
-    /// Who keeps its process.
+    /// The process manager that runs the database.
     pub manager: Option<String>,
-    /// What of its configuration comes with the next planned start.
+    /// Configuration changes that take effect at the next planned restart.
     pub pending: Option<String>,
-    /// What needs a person, though the database may look well.
+    /// A problem that needs an operator, even if the database appears healthy.
     pub trouble: Option<String>,
-    /// The version of the daemon itself.
+    /// The version of the aegis-updates daemon.
     pub updater: Option<String>,
 }
 

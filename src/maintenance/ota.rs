@@ -109,7 +109,8 @@ impl OtaManager {
             ActivationScope::Nodes(names) => (Some(names.clone()), None),
             ActivationScope::Named(name) => {
                 let known: Result<NodeName, _> = name.parse();
-                let unknown = |_| Error::new("unknown_scope", format!("there is no scope {name}"));
+                let unknown =
+                    |_| Error::new("unknown_scope", format!("scope {name} does not exist"));
                 (None, Some(known.map_err(unknown)?))
             }
         };
@@ -119,7 +120,7 @@ impl OtaManager {
         if live >= self.config.max_pending {
             return Err(Error::new(
                 "too_many_pending",
-                format!("{live} are at work"),
+                format!("too many plans are active ({live}); wait for one to finish"),
             ));
         }
         let staging = self.config.readiness_timeout.as_millis();

@@ -9,6 +9,7 @@ use utoipa::ToSchema;
 use crate::base::numbers::majority;
 use crate::base::text::{described_as_text, serde_as_text};
 
+/// The number of nodes that may be unavailable at once: a count, a percentage or `auto`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(untagged)]
 pub enum AtOnce {
@@ -27,7 +28,7 @@ described_as_text!(
     Share,
     "^(auto|100%|[1-9][0-9]?%)$",
     "25%",
-    "A share of the whole cluster, at least one node; or `auto`: at least one, and more as long as a majority is left even when another fails"
+    "A percentage of all nodes in the cluster, or `auto` for as many nodes as leave a majority after one further failure. Both resolve to at least one node."
 );
 
 impl AtOnce {
@@ -71,7 +72,8 @@ impl FromStr for Share {
         };
         match text {
             "auto" => Ok(Self::Auto),
-            _ => percent().ok_or("give a number of nodes, a share from 1% to 100%, or auto"),
+            _ => percent()
+                .ok_or("expected a number of nodes, a percentage from 1% to 100%, or `auto`"),
         }
     }
 }

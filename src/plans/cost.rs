@@ -6,14 +6,14 @@ use utoipa::ToSchema;
 use super::plan::Plan;
 use crate::base::ids::NodeName;
 
-/// Told when the plan has ended, and the base of what is said of the time left.
+/// The effect of a plan on availability: how many nodes were out of rotation, and for how long.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Cost {
-    /// `run` time at which the first node left the balancer.
+    /// When the first node was drained, in milliseconds on the cluster's run clock.
     pub began_run_ms: Option<u64>,
-    /// The longest that one node was out of it.
+    /// The longest time that any node was out of rotation, in milliseconds.
     pub away_longest_ms: u64,
-    /// The most nodes that were out of it at once.
+    /// The largest number of nodes that were out of rotation at the same time.
     pub away_most: u32,
 }
 

@@ -14,13 +14,14 @@ pub const REPLICATED_WRITES: &str = "replicated-writes";
 const MODELS_MAX: usize = 32;
 const MODEL_NAME_MAX: usize = 40;
 
-/// The default runs every check and accepts no loss.
+/// The data checks that a plan runs and the losses that it accepts. By default, every check runs
+/// and no loss is accepted.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct DataPolicy {
     /// Data models in which a loss does not stop the plan.
     pub accept_loss: BTreeSet<String>,
-    /// The release is not tried on a copy of the data first.
+    /// Skips the rehearsal of the release on a copy of the data.
     pub skip_rehearsal: bool,
     /// The plan ends after the rehearsal and restarts no node.
     pub rehearse_only: bool,

@@ -73,40 +73,42 @@ impl Origins {
         // Parsers pass over these, so the text would not be what is fetched.
         let odd = |sign: char| sign.is_whitespace() || sign.is_control() || sign == '\\';
         if url.contains(odd) {
-            return refuse("it has a space, a control character or a backslash");
+            return refuse("the URL contains whitespace, a control character or a backslash");
         }
         let Ok(parsed) = Url::parse(url) else {
-            return refuse("it is no URL");
+            return refuse("it is not a valid URL");
         };
         if !matches!(parsed.scheme(), "http" | "https" | "file" | UPLOAD) {
-            return refuse("only http, https and file are known");
+            return refuse("the scheme must be http, https or file");
         }
         if parsed.scheme() == UPLOAD && taker(&parsed).is_none() {
-            return refuse("it names no node");
+            return refuse("an upload URL must contain a node name");
         }
         if !parsed.username().is_empty() || parsed.password().is_some() {
-            return refuse("it carries credentials");
+            return refuse("the URL must not contain credentials");
         }
         if parsed.scheme() == "file" && parsed.host().is_some() {
-            return refuse("a file URL names no host");
+            return refuse("a file URL must not contain a host");
         }
         // What a server makes of an encoded slash or dot is its secret, so a directory says nothing about such a path.
         let path = parsed.path().to_ascii_lowercase();
         let odd = path.contains("%2f") || path.contains("%2e");
         if path.contains("%5c") || (odd && parsed.scheme() == "file") {
-            return refuse("its path has an encoded slash, dot or backslash");
+            return refuse("the path contains an encoded slash, dot or backslash");
         }
         let covering = |allowed: &&Allowed| allowed.covers(&parsed);
         let mut covering = self.allowed.iter().filter(covering);
         let why = match covering.next() {
-            None => "no allowed origin covers it",
+            None => "it does not match any entry in the URL allowlist",
             Some(_) if !odd => return Ok(parsed),
             Some(first) if first.is_whole() || covering.any(Allowed::is_whole) => {
                 return Ok(parsed);
             }
-            Some(_) => "its path has an encoded slash or dot, which only a whole host covers",
+            Some(_) => {
+                "the path contains an encoded slash or dot, so the URL allowlist must include the whole host"
+            }
         };
-        refuse(&format!("{why}; to allow it: `{}`", self.with(&parsed)))
+        refuse(&format!("{why}; to allow it, run `{}`", self.with(&parsed)))
     }
 
     /// Whether an entry of the list stands for this URL, whatever else may speak against it.
@@ -173,7 +175,7 @@ fn parse_entry(entry: &str) -> Result<Allowed, NotAllowed> {
     if let Some(scheme @ ("http" | "https" | "file" | UPLOAD)) = entry.strip_suffix("://") {
         return Ok(Allowed::Scheme(scheme.to_owned()));
     }
-    let why = "as an allowed origin: write a scheme such as https:// or the URL of a directory";
+    let why = "an allowlist entry must be a scheme such as https:// or the URL of a directory";
     let url = Url::parse(entry).map_err(|_| refused(entry, why))?;
     let plain = url.username().is_empty()
         && url.password().is_none()
@@ -266,7 +268,8 @@ mod tests {
         let text = refused("https://assets.example:8443/a/b?sig=horse");
         assert_eq!(
             text,
-            "https://assets.example:8443/a/b?… is not allowed: no allowed origin covers it; to allow it: \
+            "https://assets.example:8443/a/b?… is not allowed: it does not match any entry in the URL allowlist; \
+             to allow it, run \
              `aegis-updates cluster set --url-allow https://github.com/,https://assets.example:8443/`"
         );
         assert!(

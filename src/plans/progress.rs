@@ -8,12 +8,12 @@ use utoipa::ToSchema;
 use super::spec::Binary;
 use crate::base::failure::Class;
 
-/// What a host does to a node, in order (SPEC §4).
+/// A step of a node's update. The values are listed in the order in which they run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 pub enum Step {
     Staging,
     Draining,
-    /// Only in a drain, which ends there.
+    /// The final step of a drain plan. Other plans do not use it.
     Drained,
     Flushing,
     BackingUp,
@@ -53,16 +53,16 @@ impl Step {
     /// What a node does in it, as in `db2 restarts`.
     pub const fn doing(self) -> &'static str {
         match self {
-            Self::Staging => "fetches the release",
-            Self::Draining => "leaves the balancer",
-            Self::Drained => "is out of the balancer",
-            Self::Flushing => "writes its data to disk",
-            Self::BackingUp => "copies its present binary",
-            Self::Swapping => "prepares its restart",
-            Self::Restarting => "restarts",
-            Self::Verifying => "is being checked",
-            Self::Rejoining => "returns to the balancer",
-            Self::Soaking => "serves, and is watched",
+            Self::Staging => "fetching the release",
+            Self::Draining => "draining",
+            Self::Drained => "drained",
+            Self::Flushing => "flushing data to disk",
+            Self::BackingUp => "backing up the current binary",
+            Self::Swapping => "preparing to restart",
+            Self::Restarting => "restarting",
+            Self::Verifying => "being verified",
+            Self::Rejoining => "returning to rotation",
+            Self::Soaking => "soaking",
         }
     }
 

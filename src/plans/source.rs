@@ -17,7 +17,7 @@ pub fn check(source: &str, origins: &Origins) -> Result<(), NotAllowed> {
     if !source.contains(PLACE) {
         return Err(NotAllowed {
             url,
-            why: "as a source of releases it needs {version}, as in https://releases.example.com/{version}/aegis-server"
+            why: "a release source must contain {version}, as in https://releases.example.com/{version}/aegis-server"
                 .to_owned(),
         });
     }

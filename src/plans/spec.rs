@@ -11,20 +11,22 @@ use super::strategy::Strategy;
 use crate::base::digest::Digest;
 use crate::base::ids::NodeName;
 
+/// What a plan does to its nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 #[schema(as = PlanKind)]
 pub enum Kind {
     Update,
-    /// Every node starts anew with what it runs, and with its settings as they are by then.
+    /// Restarts each node with its current binary and its latest settings.
     Restart,
-    /// The nodes are out of the balancer for a while: somebody works on their hosts.
+    /// Takes nodes out of rotation for host maintenance.
     Drain,
-    /// Takes a finished plan back; every node returns to its own rollback target, kept on its host.
+    /// Rolls back a plan that has ended. Each node returns to the previous binary that is stored on
+    /// its host.
     Rollback,
 }
 
-/// A binary as the log knows it: what it says of itself and what it is.
+/// A database binary, identified by the version that it reports and its SHA-256 digest.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Binary {
     pub version: String,

@@ -12,96 +12,119 @@ use crate::base::ids::NodeName;
 use crate::base::limits::{ROLLBACK_NOTICE, UNREACHABLE_AFTER};
 use crate::base::numbers::majority;
 
+/// How a plan runs: its pace, node order, timeouts and failure handling.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct Strategy {
-    /// Nodes that may be down by plan at once, over the whole cluster. A share becomes a number when the plan is made.
+    /// The maximum number of nodes that plans may take down at once, across the whole cluster. A
+    /// percentage or `auto` is converted to a number when the plan is created.
     #[schema(value_type = AtOnce)]
     pub max_unavailable: u32,
-    /// Healthy databases that must stay; absent = min(majority, nodes − max_unavailable).
+    /// The minimum number of databases that must stay healthy. Defaults to the smaller of a
+    /// majority and the node count minus `max_unavailable`.
     #[schema(maximum = 4294967295_u64)]
     pub min_available: Option<u32>,
     pub order: Order,
-    /// Nodes are taken at these hours only; what must be fetched is fetched before.
+    /// The update window. A node's update starts only inside it, but the release is fetched
+    /// beforehand.
     pub window: Option<Window>,
-    /// After so many nodes it waits for a person's word; 0: it does not.
+    /// Pauses the plan after this many nodes until an operator resumes it. 0 disables the pause.
     #[schema(maximum = 4294967295_u64)]
     pub canary: u32,
     pub on_node_failure: OnNodeFailure,
     pub on_unreachable: OnUnreachable,
     pub on_quorum_loss: OnQuorumLoss,
     pub on_handoff_failure: OnHandoffFailure,
-    /// Allows a version below the running one.
+    /// Allows a version that is older than the running one.
     pub allow_downgrade: bool,
-    /// Allows a plan that leaves no database serving for a while (one node).
+    /// Allows a plan during which no database is serving, such as on a single-node cluster.
     pub allow_downtime: bool,
-    /// Allows nodes whose installed file is not the running one.
+    /// Allows nodes whose installed binary differs from the running one.
     pub allow_drift: bool,
-    /// Old and new must never run at once: every node stops, and only then the first one starts. Nobody serves for that
-    /// while, and all go back where one fails.
+    /// Stops every node before starting any, so that the old and new versions never run at the same
+    /// time. The cluster is unavailable in between. If one node fails, all nodes are rolled back.
     pub hard_fork: bool,
-    /// Before the first node is taken, each database makes a backup of its own, and a snapshot records that.
+    /// Takes a database backup on every node before the first node is updated, and records the
+    /// backups in a state snapshot.
     pub snapshot: bool,
-    /// Programs of each host, by the names that they have in its own file: before its database stops, and once it serves
-    /// again.
+    /// The named hooks to run, as defined in each host's configuration file. A hook runs before the
+    /// database stops and after it is serving again.
     pub hooks: Vec<NodeName>,
     pub deadlines: Deadlines,
+    /// How long a host may go without reporting before `on_unreachable` applies.
     pub unreachable_after: Millis,
+    /// How long the plan may go without progress before it pauses.
     pub progress_deadline: Millis,
+    /// How long a rollback may take before the plan fails.
     pub rollback_deadline: Millis,
+    /// How long an operator has to intervene before a loss of quorum triggers a rollback.
     pub rollback_notice: Millis,
 }
 
+/// The order in which nodes are updated.
 #[derive(
     Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema, ValueEnum,
 )]
 #[serde(rename_all = "snake_case")]
 pub enum Order {
-    /// Followers by name, the leader's node last.
+    /// Update followers in name order, and the leader's node last
     #[default]
     Name,
-    /// One zone after the other; a zone is a wave.
+    /// Update one zone at a time
     Zone,
 }
 
+/// What a plan does when a node fails.
 #[derive(
     Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema, ValueEnum,
 )]
 #[serde(rename_all = "snake_case")]
 pub enum OnNodeFailure {
+    /// Roll back the failed node and end the plan
     #[default]
     RollbackNode,
+    /// Roll back every node of the plan
     RollbackAll,
+    /// Pause the plan for an operator
     Pause,
 }
 
+/// What a plan does when a host stays unreachable.
 #[derive(
     Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema, ValueEnum,
 )]
 #[serde(rename_all = "snake_case")]
 pub enum OnUnreachable {
+    /// Pause the plan for an operator
     #[default]
     Pause,
+    /// Skip the node and continue
     Skip,
 }
 
+/// What a plan does after the daemons lose quorum.
 #[derive(
     Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema, ValueEnum,
 )]
 #[serde(rename_all = "snake_case")]
 pub enum OnQuorumLoss {
+    /// Roll back every node of the plan when quorum returns
     #[default]
     RollbackAll,
+    /// Pause the plan for an operator
     Pause,
 }
 
+/// What a plan does if leadership cannot be transferred before the leader's node is updated.
 #[derive(
     Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema, ValueEnum,
 )]
 #[serde(rename_all = "snake_case")]
 pub enum OnHandoffFailure {
+    /// Update the leader's node anyway
     #[default]
     Proceed,
+    /// Pause the plan for an operator
     Pause,
 }
 

@@ -70,7 +70,7 @@ impl FromStr for Window {
     fn from_str(text: &str) -> Result<Self, String> {
         let wrong = || {
             format!(
-                "`{text}` is no window; give one as in `daily 02:00-04:00` or `sat,sun 02:00-04:00`"
+                "invalid update window `{text}`: expected days and a UTC time range, such as `daily 02:00-04:00` or `sat,sun 02:00-04:00`"
             )
         };
         let (days, hours) = text.trim().split_once(' ').ok_or_else(wrong)?;
@@ -120,7 +120,7 @@ described_as_text!(
     Window,
     "^(daily|(mon|tue|wed|thu|fri|sat|sun)(,(mon|tue|wed|thu|fri|sat|sun)){0,3}) [01][0-9]:[0-5][0-9]-[01][0-9]:[0-5][0-9]$",
     "sat,sun 02:00-04:00",
-    "Days and hours in UTC. An end before the beginning is on the next day."
+    "An update window: days and a time range in UTC. If the end time is not after the start time, the window ends on the next day."
 );
 
 #[cfg(test)]

@@ -43,35 +43,35 @@ pub enum Decision {
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Reason {
-    #[error("no hours are set for that: `aegis-updates policy set --window HOURS`")]
+    #[error("no update window is set; set one with `aegis-updates policy set --window HOURS`")]
     NotScheduled,
-    #[error("it is for clusters of the cohort {0}")]
+    #[error("the release is limited to clusters in cohort {0}")]
     OtherCohort(String),
-    #[error("it is not {0} (UTC), or too little of that is left")]
+    #[error("the update window {0} (UTC) is closed or has too little time left")]
     Outside(Window),
-    #[error("whoever signed it advises to wait another {}", told(*left_ms))]
+    #[error("the signer advises waiting another {}", told(*left_ms))]
     TooEarly { left_ms: u64 },
-    #[error("others must approve it")]
+    #[error("the release requires approval")]
     Approvals,
-    #[error("nobody would be served while it begins")]
+    #[error("the release is a hard fork, which causes downtime")]
     HardFork,
-    #[error("there would be no way back")]
+    #[error("the release is irreversible")]
     Irreversible,
-    #[error("it is not the newest stable release that every node can take")]
+    #[error("the release is not the newest stable one that every node can upgrade to")]
     NotNewest,
-    #[error("every node runs it already")]
+    #[error("every node already runs the release")]
     Active,
     /// Each release is tried once.
-    #[error("it is tried once, and plan {0} is for it")]
+    #[error("each release is attempted only once, and plan {0} already exists for this one")]
     Planned(PlanId),
-    #[error("plan {0} is live")]
+    #[error("plan {0} is active")]
     Live(PlanId),
     #[error("{0}")]
     Held(String),
     /// Whoever typed `roll` would be refused too.
     #[error("{detail}")]
     Refused { code: &'static str, detail: String },
-    #[error("{0} is not well")]
+    #[error("{0} is unhealthy, out of rotation or was changed externally")]
     Unwell(NodeName),
 }
 

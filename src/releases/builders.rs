@@ -83,10 +83,12 @@ pub struct Certified {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Doubt {
     /// One of the two files is not what the source says.
-    #[error("{builder} built another file from its source; find out why before anybody runs it")]
+    #[error(
+        "{builder} built a different binary from the same source; investigate the mismatch before running this release"
+    )]
     Disputed { builder: String },
     #[error(
-        "this host asks for the certificates of {needed} builders who built it from the same source, and it has {}",
+        "this host requires build certificates from {needed} builder(s) for the same source, but found {}",
         listed(.found)
     )]
     Missing {
@@ -94,17 +96,17 @@ pub enum Doubt {
         found: BTreeSet<String>,
     },
     #[error(
-        "this host asks for a verifier's word that it was built in a trusted execution environment, and it has none that counts"
+        "this host requires an attestation that the release was built in a trusted execution environment, but found none from a trusted verifier"
     )]
     Unverified,
     #[error(
-        "its id does not follow from its source and its program: whoever signs releases must add it again"
+        "the release ID does not match the release's source and binary; the signer must add the release to the repository again"
     )]
     OtherId,
-    #[error("it is signed as built from commit {signed}, and its builders built {built}")]
+    #[error("the signed manifest names commit {signed}, but the builders built {built}")]
     OtherSource { signed: String, built: String },
     #[error(
-        "this host runs only what you built too (origins.rebuilt): `aegis-updates release verify VERSION --rebuilt FILE` prints the line to add there"
+        "this host runs only binaries that are listed in origins.rebuilt; build the release yourself, then run `aegis-updates release verify VERSION --rebuilt FILE` to print the line to add"
     )]
     NotRebuilt,
 }
@@ -124,10 +126,10 @@ impl Doubt {
 
 fn listed(names: &BTreeSet<String>) -> String {
     match names.is_empty() {
-        true => "none that counts".to_owned(),
+        true => "no valid certificate".to_owned(),
         false => {
             let names: Vec<&str> = names.iter().map(String::as_str).collect();
-            format!("only that of {}", names.join(" and "))
+            format!("valid certificates only from {}", names.join(" and "))
         }
     }
 }

@@ -23,7 +23,7 @@ impl<'de> Visitor<'de> for Reading {
     type Value = Exact;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("JSON with each key once and exact numbers")
+        f.write_str("JSON with unique keys and exactly representable numbers")
     }
 
     fn visit_unit<E: Error>(self) -> Result<Exact, E> {
@@ -41,7 +41,9 @@ impl<'de> Visitor<'de> for Reading {
     fn visit_u64<E: Error>(self, number: u64) -> Result<Exact, E> {
         match number <= EXACT_MAX {
             true => Ok(Exact),
-            false => Err(E::custom(format!("{number} is too large to be exact"))),
+            false => Err(E::custom(format!(
+                "number {number} is too large to represent exactly"
+            ))),
         }
     }
 
@@ -52,7 +54,9 @@ impl<'de> Visitor<'de> for Reading {
     fn visit_f64<E: Error>(self, number: f64) -> Result<Exact, E> {
         match number.abs() <= EXACT_MAX as f64 {
             true => Ok(Exact),
-            false => Err(E::custom(format!("{number} is too large to be exact"))),
+            false => Err(E::custom(format!(
+                "number {number} is too large to represent exactly"
+            ))),
         }
     }
 
@@ -66,7 +70,7 @@ impl<'de> Visitor<'de> for Reading {
         while let Some(key) = all.next_key::<String>()? {
             all.next_value::<Exact>()?;
             if let Some(twice) = keys.replace(key) {
-                return Err(A::Error::custom(format!("`{twice}` stands there twice")));
+                return Err(A::Error::custom(format!("duplicate key `{twice}`")));
             }
         }
         Ok(Exact)

@@ -106,7 +106,7 @@ impl Manifest {
         let unknown = |name: &&String| !KNOWN.contains(&name.as_str());
         match manifest.critical.iter().find(unknown) {
             Some(name) => Err(format!(
-                "it says `{name}`, which this version of aegis-updates does not know: update that first"
+                "the manifest has a critical field `{name}` that this version of aegis-updates does not support; upgrade aegis-updates first"
             )),
             None => Ok(manifest),
         }

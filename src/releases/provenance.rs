@@ -8,15 +8,17 @@ use utoipa::ToSchema;
 
 use crate::base::digest::Digest;
 
+/// The source and inputs from which a release was built.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Provenance {
-    /// The release's id: SHA-256 of the JSON array `[product, source, commit, inputs, program's SHA-256]`, without blanks,
-    /// with the inputs in the order of their names.
+    /// The release ID: the SHA-256 digest of the JSON array `[product, source, commit, inputs,
+    /// binary's SHA-256]`, serialized without whitespace and with the inputs sorted by name.
     pub id: Digest,
-    /// URL of the source's repository.
+    /// The URL of the source repository.
     pub source: String,
     pub commit: String,
-    /// SHA-256 of the build recipe, the toolchain's description and lock files, by file name.
+    /// The SHA-256 digests of the build recipe, the toolchain description and the lock files, keyed
+    /// by file name.
     #[serde(default)]
     pub inputs: BTreeMap<String, Digest>,
 }

@@ -20,24 +20,25 @@ pub struct Scope {
     pub rollback: Option<RollbackPreference>,
 }
 
-/// Who takes a release back that failed, or was revoked. Where scopes differ, the later one here counts.
+/// How a scope handles a release that fails or is revoked. If a plan includes scopes of both kinds,
+/// `manual` applies.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema, ValueEnum,
 )]
 #[serde(rename_all = "snake_case")]
 pub enum RollbackPreference {
-    /// All nodes go back by themselves, at any hour
+    /// Roll back all nodes automatically, even outside the update window
     Automatic,
-    /// The plan pauses, and nothing goes back until a person types `rollback`
+    /// Pause the plan until an operator runs `aegis-updates rollback`
     Manual,
 }
 
 impl RollbackPreference {
     pub const fn told(self) -> &'static str {
         match self {
-            Self::Automatic => "a release that fails or is revoked goes back by itself",
+            Self::Automatic => "a failed or revoked release is rolled back automatically",
             Self::Manual => {
-                "a release that fails or is revoked stays until a person types `rollback`"
+                "a failed or revoked release stays in place until an operator runs `aegis-updates rollback`"
             }
         }
     }

@@ -37,7 +37,7 @@ pub struct Played {
 pub async fn roll(cluster: &mut Cluster, recipe: &Recipe) -> Result<Played, Error> {
     let before = cluster.installed.clone();
     let (release, url) = cluster.publish(recipe, &file_name(recipe)).await?;
-    let title = format!("a roll {} → {}", before.version, release.version);
+    let title = format!("roll {} → {}", before.version, release.version);
     let order = Order::Roll(body(cluster, &release, &url, OnNodeFailure::default()));
     let script = Script::new("a", title, order);
     let mut scene = Scene::begin(cluster, script).await?;
@@ -54,9 +54,7 @@ pub async fn bad_second(cluster: &mut Cluster) -> Result<Played, Error> {
     let before = cluster.installed.clone();
     let order = order(cluster).await?;
     let (Some(first), Some(second)) = (order.first(), order.get(1)) else {
-        return Err(Error(
-            "an act with a second node needs two nodes".to_owned(),
-        ));
+        return Err(Error("this scenario needs at least two nodes".to_owned()));
     };
     let recipe = Recipe {
         only_nodes: vec![second.clone()],
@@ -64,7 +62,7 @@ pub async fn bad_second(cluster: &mut Cluster) -> Result<Played, Error> {
     };
     let (release, url) = cluster.publish(&recipe, &file_name(&recipe)).await?;
     let title = format!(
-        "{} never becomes healthy on {second}, the second node; rollback_all",
+        "{} never becomes healthy on {second}, the second node, so all nodes are rolled back",
         release.version
     );
     let order = Order::Roll(body(cluster, &release, &url, OnNodeFailure::RollbackAll));
@@ -90,7 +88,7 @@ pub async fn leader_killed(cluster: &mut Cluster) -> Result<Played, Error> {
     let recipe = Recipe::sound("1.3.0");
     let (release, url) = cluster.publish(&recipe, &file_name(&recipe)).await?;
     let title = format!(
-        "a roll {} → {} in which the leader's daemon is killed while a node is down",
+        "roll {} → {} and kill the leader's daemon while a node is down",
         before.version, release.version
     );
     let order = Order::Roll(body(cluster, &release, &url, OnNodeFailure::default()));
@@ -101,7 +99,7 @@ pub async fn leader_killed(cluster: &mut Cluster) -> Result<Played, Error> {
     cluster.host_mut(&leader)?.kill().await?;
     scene.live.now(
         "demo",
-        &format!("killed the daemon of {leader}, which led, with -9"),
+        &format!("killed the leader's daemon on {leader} with SIGKILL"),
     );
     let back = tokio::time::Instant::now() + cluster.tools.timings.daemon_down.as_duration();
     while tokio::time::Instant::now() < back {
@@ -111,7 +109,7 @@ pub async fn leader_killed(cluster: &mut Cluster) -> Result<Played, Error> {
     cluster.start_daemon(&leader)?;
     scene
         .live
-        .now("demo", &format!("started the daemon of {leader} again"));
+        .now("demo", &format!("restarted the daemon on {leader}"));
     let status = scene.until_ended(cluster).await?;
     let mut expected = expected(cluster, &release, &before, "Completed");
     // Leadership was moved by force.
@@ -126,7 +124,7 @@ pub async fn taken_back(cluster: &mut Cluster, roll: &Played) -> Result<Played, 
     let (before, release) = (cluster.installed.clone(), roll.before.clone());
     cluster.stop_origin().await;
     let title = format!(
-        "{} is taken back: {} → {}, with the origin stopped",
+        "roll back {} ({} → {}) with the download server stopped",
         roll.plan, before.version, release.version
     );
     let order = Order::Rollback(roll.plan);
@@ -223,7 +221,7 @@ async fn when_a_node_is_down(scene: &mut Scene) -> Result<String, Error> {
         return Err(error);
     }
     let leader = scene.journal.leader().map(ToString::to_string);
-    leader.ok_or_else(|| Error("nobody is known to lead".to_owned()))
+    leader.ok_or_else(|| Error("no leader is known".to_owned()))
 }
 
 fn file_name(recipe: &Recipe) -> String {

@@ -35,7 +35,8 @@ pub struct Answer {
 
 /// An answer's body as the API's own type.
 pub fn read<T: DeserializeOwned>(body: Value) -> Result<T, Error> {
-    serde_json::from_value(body).map_err(|why| Error(format!("the answer cannot be read: {why}")))
+    serde_json::from_value(body)
+        .map_err(|why| Error(format!("failed to parse the response: {why}")))
 }
 
 impl Answer {
@@ -46,7 +47,7 @@ impl Answer {
         }
         let status = self.status.as_u16();
         let problem: Problem = read(self.body)?;
-        Err(Error(format!("{what} was answered {status}: {problem}")))
+        Err(Error(format!("{what} returned {status}: {problem}")))
     }
 
     /// The outcome is not settled: the same request at another member, or a little later, may settle it.
@@ -125,17 +126,17 @@ impl Api {
     ) -> Result<Answer, Error> {
         let deadline = Instant::now() + patience;
         loop {
-            let mut last = "there is no member".to_owned();
+            let mut last = "no member is configured".to_owned();
             for member in &self.members {
                 match self.at(member, method, path, body, key).await {
                     Ok(answer) if !answer.is_passing() => return Ok(answer),
-                    Ok(answer) => last = format!("{member} answered {}", answer.status),
+                    Ok(answer) => last = format!("{member} returned {}", answer.status),
                     Err(error) => last = error.to_string(),
                 }
             }
             if Instant::now() >= deadline {
                 return Err(Error(format!(
-                    "{method} {path}: no member answered within {patience:?}; the last said: {last}"
+                    "{method} {path}: no member responded within {patience:?}; last error: {last}"
                 )));
             }
             tokio::time::sleep(AGAIN).await;

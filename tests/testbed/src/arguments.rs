@@ -4,35 +4,37 @@ use std::path::PathBuf;
 
 use clap::{Parser, ValueEnum};
 
-/// Rolls a cluster of this machine's own, and shows it.
+/// Run rolling updates on a local three-node cluster under load
 #[derive(Debug, Clone, Parser)]
 #[command(name = "aegis-updates-demo")]
 pub struct Options {
-    /// Executable of the daemon, which `cargo xtask demo` builds
+    /// Path to the aegis-updates binary, which `cargo xtask demo` builds
     #[arg(long, required_unless_present = "check")]
     pub updater: Option<PathBuf>,
-    /// Executable of the reference database, which `cargo xtask demo` builds
+    /// Path to the reference-node binary, which `cargo xtask demo` builds
     #[arg(long, required_unless_present = "check")]
     pub reference_node: Option<PathBuf>,
-    /// Play this act only, on a cluster of its own; d plays a first, since it takes it back
+    /// Run only this scenario [default: all]
+    ///
+    /// Scenario d runs scenario a first, because it rolls that update back.
     #[arg(long)]
     pub act: Option<ActName>,
-    /// Leave the directory with configurations, logs and data behind
+    /// Keep the directory with the configuration files, logs and data
     #[arg(long)]
     pub keep: bool,
-    /// Judge a record that a run of real daemons left behind, and play nothing
+    /// Check the invariants on a recorded trace instead of running the scenarios
     #[arg(long, value_name = "FILE")]
     pub check: Option<PathBuf>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum ActName {
-    /// A roll.
+    /// Roll a release
     A,
-    /// A release that is bad on the second node.
+    /// Roll a release that never becomes healthy on the second node
     B,
-    /// The leader's daemon is killed in the middle.
+    /// Kill the leader's daemon during a roll
     C,
-    /// A finished roll is rolled back.
+    /// Roll back a completed roll
     D,
 }

@@ -195,7 +195,7 @@ impl Shared {
             Err(why) => {
                 return refuse(
                     StatusCode::BAD_REQUEST,
-                    &format!("the request did not arrive: {why}"),
+                    &format!("failed to read the request: {why}"),
                 );
             }
         };

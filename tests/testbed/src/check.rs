@@ -11,7 +11,7 @@ pub fn run(path: &Path) -> Exit {
     let tape = match Tape::read(path) {
         Ok(tape) => tape,
         Err(error) => {
-            say(&format!("the record cannot be judged: {error}"));
+            say(&format!("failed to read the trace: {error}"));
             return Exit::Internal;
         }
     };

@@ -25,7 +25,7 @@ pub async fn run(options: Options) -> Exit {
     }
     let ended = tokio::select! {
         ended = play(&options) => ended,
-        name = stopped() => Err(Error(format!("stopped by {name}"))),
+        name = stopped() => Err(Error(format!("interrupted by {name}"))),
     };
     match ended {
         Ok(acts) => {
@@ -38,7 +38,7 @@ pub async fn run(options: Options) -> Exit {
             }
         }
         Err(error) => {
-            say(&format!("the demo could not go on: {error}"));
+            say(&format!("the demo failed: {error}"));
             Exit::Internal
         }
     }
@@ -48,12 +48,15 @@ async fn play(options: &Options) -> Result<Vec<Act>, Error> {
     let tools = tools(options)?;
     say(&tools.timings.to_string());
     say(&format!(
-        "load: {RATE_PER_S} requests/s on {CONNECTIONS} connections through a balancer that obeys /ready and never retries"
+        "load: {RATE_PER_S} requests/s on {CONNECTIONS} connections through a load balancer that checks /ready and never retries"
     ));
     let mut cluster = Cluster::form(tools, &Recipe::sound("1.0.0")).await?;
     let acts = play_on(&mut cluster, options).await;
     if acts.is_err() || options.keep {
-        say(&format!("kept: {}", cluster.keep().display()));
+        say(&format!(
+            "kept the working directory: {}",
+            cluster.keep().display()
+        ));
     }
     acts
 }

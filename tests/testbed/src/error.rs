@@ -12,7 +12,7 @@ impl Error {
         doing: &str,
         place: P,
     ) -> impl FnOnce(std::io::Error) -> Self + use<P> {
-        let begin = format!("cannot {doing} {place}");
+        let begin = format!("failed to {doing} {place}");
         move |why| Self(format!("{begin}: {why}"))
     }
 }

@@ -113,9 +113,11 @@ impl Journal {
         let (subject, what) = match &record.fact {
             Fact::TermOpened { leader, .. } => (
                 self.members.get(leader).map(ToString::to_string),
-                format!("leads term {}", record.term),
+                format!("is the leader for term {}", record.term),
             ),
-            Fact::HandoffFailed { reason, .. } => (None, format!("handoff failed: {reason}")),
+            Fact::HandoffFailed { reason, .. } => {
+                (None, format!("leadership transfer failed: {reason}"))
+            }
             Fact::PlanStatus {
                 plan, to, detail, ..
             } => {
@@ -129,11 +131,12 @@ impl Journal {
                 (Some(plan.to_string()), format!("quorum lost: {cause}"))
             }
             Fact::ExternalChange { node, detail } => {
-                (Some(node.to_string()), format!("unknown hands: {detail}"))
+                (Some(node.to_string()), format!("external change: {detail}"))
             }
-            Fact::ActedIsolated { node, detail } => {
-                (Some(node.to_string()), format!("acted alone: {detail}"))
-            }
+            Fact::ActedIsolated { node, detail } => (
+                Some(node.to_string()),
+                format!("acted while isolated: {detail}"),
+            ),
             Fact::Alarm { detail } => (None, format!("alarm: {detail}")),
             _ => return None,
         };
@@ -176,13 +179,13 @@ fn read(record: journal::Record) -> Result<Record, Error> {
         at_ms: at.unwrap_or_default(),
         run_ms: record.run_ms,
         actor: record.actor,
-        fact: fact.ok_or_else(|| Error(format!("an unknown fact: {}", record.fact.name)))?,
+        fact: fact.ok_or_else(|| Error(format!("unknown journal fact: {}", record.fact.name)))?,
     })
 }
 
 fn unix_ms(text: &str) -> Result<u64, Error> {
     let at = OffsetDateTime::parse(text, &Rfc3339)
-        .map_err(|why| Error(format!("`{text}` in the journal is no time: {why}")))?;
+        .map_err(|why| Error(format!("invalid timestamp `{text}` in the journal: {why}")))?;
     Ok(u64::try_from(at.unix_timestamp_nanos() / 1_000_000).unwrap_or_default())
 }
 

@@ -37,7 +37,7 @@ impl Origin {
     pub async fn start(address: SocketAddr, directory: PathBuf) -> Result<Self, Error> {
         let at = |doing| Error::at(doing, address);
         std::fs::create_dir_all(&directory)
-            .map_err(Error::at("make the directory", directory.display()))?;
+            .map_err(Error::at("create the directory", directory.display()))?;
         let listener = TcpListener::bind(address)
             .await
             .map_err(at("listen for downloads on"))?;

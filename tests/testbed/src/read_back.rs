@@ -47,7 +47,7 @@ pub async fn read_back(
         .filter(|write| !databases.contains_key(&write.backend))
     {
         found.lost.push(format!(
-            "{} was taken by {}, which nobody knows",
+            "{} was accepted by unknown backend {}",
             write.key, write.backend
         ));
     }

@@ -89,5 +89,5 @@ async fn run(mut command: Command, what: &str) -> Result<(), Error> {
         return Ok(());
     }
     let why = String::from_utf8_lossy(&output.stderr);
-    Err(Error(format!("{at} did not {what}: {}", why.trim_end())))
+    Err(Error(format!("{at} failed to {what}: {}", why.trim_end())))
 }

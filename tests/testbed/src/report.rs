@@ -36,9 +36,9 @@ pub fn render(acts: &[Act]) -> String {
         let _ = render_act(&mut text, act);
     }
     let end = if is_as_it_should_be(acts) {
-        "Everything is as it should be."
+        "All checks passed."
     } else {
-        "Not everything is as it should be: see the lines marked BAD."
+        "Some checks failed: see the lines marked FAIL."
     };
     text.push_str(end);
     text.push('\n');
@@ -57,9 +57,9 @@ fn render_act(text: &mut String, act: &Act) -> std::fmt::Result {
     render_passes(text, act, &passes)?;
     render_databases(text, act)?;
     render_traffic(text, act)?;
-    writeln!(text, "  verdicts")?;
+    writeln!(text, "  checks")?;
     for verdict in judge(act) {
-        let mark = if verdict.ok { "ok " } else { "BAD" };
+        let mark = if verdict.ok { "ok  " } else { "FAIL" };
         writeln!(text, "    {mark}  {:<13}{}", verdict.what, verdict.why)?;
     }
     writeln!(text)
@@ -71,12 +71,12 @@ fn render_order(text: &mut String, act: &Act, passes: &[Pass]) -> std::fmt::Resu
         .map(|pass| {
             let role = if pass.leader { "leader" } else { "follower" };
             let led = act.led_at_start.as_ref() == Some(&pass.node);
-            let note = if led { ", led at the start" } else { "" };
+            let note = if led { ", initial leader" } else { "" };
             format!("{} ({role} in term {}{note})", pass.node, pass.term)
         })
         .collect();
     let order = if order.is_empty() {
-        "no node was taken".to_owned()
+        "no node was updated".to_owned()
     } else {
         order.join(" → ")
     };
@@ -91,18 +91,18 @@ fn render_passes(text: &mut String, act: &Act, passes: &[Pass]) -> std::fmt::Res
     if !staging.is_empty() {
         writeln!(
             text,
-            "  staging    {} (all nodes, before the first is taken)",
+            "  staging    {} (on all nodes, before the first is drained)",
             staging.join(", ")
         )?;
     }
     if passes.is_empty() {
         return Ok(());
     }
-    write!(text, "  time       {:<8}{:>9}", "node", "begins")?;
+    write!(text, "  time       {:<8}{:>9}", "node", "start")?;
     for step in STEPS {
         write!(text, "{step:>12}")?;
     }
-    writeln!(text, "{:>9}  ended as", "own")?;
+    writeln!(text, "{:>9}  result", "overhead")?;
     let mut own_times = Vec::new();
     for (index, pass) in passes.iter().enumerate() {
         write!(
@@ -124,7 +124,7 @@ fn render_passes(text: &mut String, act: &Act, passes: &[Pass]) -> std::fmt::Res
         if let Some(own) = own {
             writeln!(
                 text,
-                "             {:<8}own time: take {} ms, files {} ms, stop to start {} ms, noticing the start {} ms",
+                "             {:<8}overhead: scheduling {} ms, file operations {} ms, stop to start {} ms, detecting the start {} ms",
                 "", own.take_ms, own.files_ms, own.gap_ms, own.notice_ms
             )?;
         }
@@ -133,7 +133,7 @@ fn render_passes(text: &mut String, act: &Act, passes: &[Pass]) -> std::fmt::Res
     if let Some(median) = own_times.get(own_times.len() / 2) {
         writeln!(
             text,
-            "  overhead   {median} ms of the updater's own per node (median; the rest is drain, the database's stop, start and health)"
+            "  overhead   {median} ms per node in aegis-updates (median, excluding the drain and the database's stop, start and health checks)"
         )?;
     }
     Ok(())
@@ -142,7 +142,7 @@ fn render_passes(text: &mut String, act: &Act, passes: &[Pass]) -> std::fmt::Res
 fn render_databases(text: &mut String, act: &Act) -> std::fmt::Result {
     writeln!(
         text,
-        "  processes  as /proc showed them, with the SHA-256 of what they ran"
+        "  processes  from /proc, with the SHA-256 digest of each binary"
     )?;
     let shown = act
         .seen
@@ -152,7 +152,7 @@ fn render_databases(text: &mut String, act: &Act) -> std::fmt::Result {
     for process in shown {
         let digest = process.digest.as_deref().map_or("unknown", short);
         let end = process.ended_at_ms.map_or("running".to_owned(), |end| {
-            format!("ended {}", offset(act, end))
+            format!("exited {}", offset(act, end))
         });
         writeln!(
             text,
@@ -189,7 +189,7 @@ fn render_traffic(text: &mut String, act: &Act) -> std::fmt::Result {
     };
     writeln!(
         text,
-        "  traffic    {} requests on {} connections, {} failed; half within {:.1} ms, 99 % within {:.1} ms, all within {:.1} ms",
+        "  traffic    {} requests on {} connections, {} failed; latency p50 {:.1} ms, p99 {:.1} ms, max {:.1} ms",
         took_us.len(),
         act.connections,
         failed.len(),

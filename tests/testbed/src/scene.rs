@@ -126,7 +126,7 @@ impl Scene {
             },
             clock,
         );
-        wait_until(PATIENCE, "the load runs", async || {
+        wait_until(PATIENCE, "the load generator is running", async || {
             load.sent() > REQUESTS_AROUND
         })
         .await?;
@@ -135,7 +135,10 @@ impl Scene {
         let begin = journal.records.len();
         let led_at_start = journal.leader().map(ToString::to_string);
         let live = Live::starting_now(clock, script.quiet);
-        live.now("demo", &format!("act {}: {}", script.name, script.title));
+        live.now(
+            "demo",
+            &format!("scenario {}: {}", script.name, script.title),
+        );
         let plan = start_plan(cluster, &script.order, &script.name).await?;
         Ok(Self {
             live,
@@ -185,7 +188,7 @@ impl Scene {
                 return Err(Error(why));
             }
             if tokio::time::Instant::now() >= deadline {
-                return Ok(format!("{status} still after {PLAN_PATIENCE:?}"));
+                return Ok(format!("still {status} after {PLAN_PATIENCE:?}"));
             }
             tokio::time::sleep(LAP).await;
         }
@@ -200,15 +203,20 @@ impl Scene {
     ) -> Result<Act, Error> {
         let after = self.load.sent();
         let went_on = async || self.load.sent() > after + REQUESTS_AROUND;
-        wait_until(PATIENCE, "the load went on", went_on).await?;
+        wait_until(
+            PATIENCE,
+            "the load generator has sent more requests",
+            went_on,
+        )
+        .await?;
         let facts = self.follow().await?;
         let log = self.load.finish().await;
         self.live
-            .now("demo", "load ended, reading every write back");
+            .now("demo", "load stopped, reading back every write");
         let read_back = read_back(&log.acknowledged, &cluster.databases()).await;
         let seen = self.observer.finish().await;
         Ok(Act {
-            name: format!("act {}", self.script.name),
+            name: format!("scenario {}", self.script.name),
             title: self.script.title,
             from_ms: self.live.from_ms,
             to_ms: self.live.clock.now_ms(),
@@ -281,7 +289,7 @@ pub async fn all_healthy(cluster: &Cluster, observer: &Observer) -> Result<(), E
 
 async fn all_in_rotation(cluster: &Cluster, front: &dyn Front) -> Result<(), Error> {
     let count = cluster.hosts.len();
-    let what = "every database is in the balancer's rotation";
+    let what = "every database is in rotation";
     wait_until(PATIENCE, what, async || front.in_rotation().len() == count).await
 }
 

@@ -12,7 +12,7 @@ impl Tape {
         let mut text = Vec::new();
         let mut line = |value: serde_json::Result<String>| match value {
             Ok(value) => writeln!(text, "{value}").map_err(Error::at("write", path.display())),
-            Err(why) => Err(Error(format!("a record cannot be written: {why}"))),
+            Err(why) => Err(Error(format!("failed to serialize the trace: {why}"))),
         };
         line(serde_json::to_string(&self.header))?;
         for each in &self.lines {
@@ -33,7 +33,7 @@ impl Tape {
         let header: Header = serde_json::from_str(first).map_err(|why| malformed(0, why))?;
         if header.format != FORMAT {
             return Err(Error(format!(
-                "{} is of format {}, this reads {FORMAT}",
+                "{} has trace format {}, but this build reads format {FORMAT}",
                 path.display(),
                 header.format
             )));

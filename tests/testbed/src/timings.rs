@@ -61,10 +61,10 @@ impl fmt::Display for Timings {
         } = self;
         write!(
             f,
-            "set short for the demo: heartbeat {heartbeat}, election {election_min} to {election_max}, \
+            "shortened timings for the demo: heartbeat {heartbeat}, election {election_min} to {election_max}, \
              quorum_loss_grace {quorum_loss_grace}, drain_grace {drain_grace}, ready_settle {ready_settle}, \
              verify {verify}, rejoin {rejoin}, soak {soak}, health_grace {health_grace}; \
-             a killed daemon stays down for {daemon_down}; databases greet each other each {database_heartbeat}"
+             a killed daemon stays down for {daemon_down}; database heartbeat {database_heartbeat}"
         )
     }
 }

@@ -40,10 +40,10 @@ const SCAN_GAP_MS_MAX: u64 = 1_000;
 fn status(act: &Act) -> Verdict {
     let ok = act.status == act.expected.status;
     let why = if ok {
-        format!("the plan ended {}", act.status)
+        format!("the plan ended as {}", act.status)
     } else {
         format!(
-            "the plan ended {} instead of {}",
+            "the plan ended as {}, expected {}",
             act.status, act.expected.status
         )
     };
@@ -62,12 +62,12 @@ fn taken(act: &Act) -> Verdict {
     let ok = taken == act.expected.taken;
     let list = |nodes: &BTreeSet<String>| nodes.iter().cloned().collect::<Vec<_>>().join(", ");
     let why = if ok && taken.is_empty() {
-        "no node was taken".to_owned()
+        "no node was updated".to_owned()
     } else if ok {
-        format!("taken were {}", list(&taken))
+        format!("updated {}", list(&taken))
     } else {
         format!(
-            "taken were [{}] instead of [{}]",
+            "updated [{}], expected [{}]",
             list(&taken),
             list(&act.expected.taken)
         )
@@ -91,7 +91,12 @@ fn order(act: &Act) -> Verdict {
     let mut wrong: Vec<String> = updates
         .iter()
         .filter(|pass| pass.leader)
-        .map(|pass| format!("{} was taken while it led (term {})", pass.node, pass.term))
+        .map(|pass| {
+            format!(
+                "{} was updated while it was the leader (term {})",
+                pass.node, pass.term
+            )
+        })
         .collect();
     if act.expected.order == Order::LeaderLast {
         match (&act.led_at_start, updates.last()) {
@@ -99,18 +104,18 @@ fn order(act: &Act) -> Verdict {
                 let leader_is_due = updates.iter().any(|pass| pass.node == *leader);
                 if leader_is_due && last.node != *leader {
                     wrong.push(format!(
-                        "{leader} led at the start and was taken before {}",
+                        "the initial leader {leader} was updated before {}",
                         last.node
                     ));
                 }
             }
-            (None, _) => wrong.push("nobody is known to have led at the start".to_owned()),
-            (Some(_), None) => wrong.push("no node was taken".to_owned()),
+            (None, _) => wrong.push("the initial leader is unknown".to_owned()),
+            (Some(_), None) => wrong.push("no node was updated".to_owned()),
         }
     }
     let ok = wrong.is_empty();
     let why = if ok {
-        "followers first, no node while it led".to_owned()
+        "followers first, and no node while it was the leader".to_owned()
     } else {
         wrong.join("; ")
     };
@@ -134,15 +139,15 @@ fn requests(act: &Act) -> Verdict {
     let mut why = match failed.first() {
         None => format!("0 of {} failed", act.load.sent.len()),
         Some(first) => format!(
-            "{} of {} failed, the first: {first}",
+            "{} of {} failed; first failure: {first}",
             failed.len(),
             act.load.sent.len()
         ),
     };
     let control = act.expected.failures == Failures::Shown;
     match (control, failed.is_empty()) {
-        (true, false) => why.push_str("; this is the control run, which is here to show them"),
-        (true, true) => why.push_str("; this control run could not show any"),
+        (true, false) => why.push_str("; failures are expected in this control run"),
+        (true, true) => why.push_str("; this control run produced no failures"),
         (false, _) => {}
     }
     Verdict {
@@ -175,7 +180,7 @@ fn load_was_real(act: &Act) -> Verdict {
         && act.connections >= expected.connections_min
         && covers;
     let mut why = format!(
-        "{} requests, {rate:.0}/s on {} connections (asked: {}, {:.0}/s, {})",
+        "{} requests, {rate:.0}/s on {} connections (minimum: {}, {:.0}/s, {})",
         act.load.sent.len(),
         act.connections,
         expected.requests_min,
@@ -183,7 +188,7 @@ fn load_was_real(act: &Act) -> Verdict {
         expected.connections_min
     );
     if !covers {
-        why.push_str("; they did not run from before the first step to after the last");
+        why.push_str("; the load did not cover every step of the plan");
     }
     Verdict {
         what: "load",
@@ -196,13 +201,13 @@ fn writes(act: &Act) -> Verdict {
     let acknowledged = act.load.acknowledged.len();
     let complete = act.read_back.checked == acknowledged && acknowledged >= act.expected.writes_min;
     let mut why = format!(
-        "{} of {acknowledged} acknowledged writes (asked: {}) read back from the node that took them, {} lost",
+        "{} of {acknowledged} acknowledged writes (minimum: {}) read back from the node that accepted them, {} lost",
         act.read_back.checked,
         act.expected.writes_min,
         act.read_back.lost.len()
     );
     if let Some(first) = act.read_back.lost.first() {
-        why.push_str(&format!(", the first: {first}"));
+        why.push_str(&format!("; first loss: {first}"));
     }
     Verdict {
         what: "writes",
@@ -219,10 +224,8 @@ fn down_together(act: &Act) -> Verdict {
         at_ms.saturating_sub(act.from_ms) as f64 / 1_000.0
     );
     let why = match most {
-        0 => "no database was ever not healthy".to_owned(),
-        _ => format!(
-            "at most {most} not healthy at the same moment (first at {at}; allowed: {limit})"
-        ),
+        0 => "every database stayed healthy".to_owned(),
+        _ => format!("at most {most} unhealthy at once (first at {at}; limit: {limit})"),
     };
     Verdict {
         what: "availability",
@@ -279,7 +282,7 @@ fn digests_always(act: &Act) -> Verdict {
                 .is_some_and(|digest| allowed.contains(digest))
         })
         .map(|process| {
-            let digest = process.digest.as_deref().map_or("unknown bytes", short);
+            let digest = process.digest.as_deref().map_or("an unknown binary", short);
             format!(
                 "{} ran {digest} (pid {})",
                 process.database, process.life.pid
@@ -288,7 +291,7 @@ fn digests_always(act: &Act) -> Verdict {
         .collect();
     let ok = strangers.is_empty();
     let why = if ok {
-        "only known binaries ever ran".to_owned()
+        "only expected binaries ran".to_owned()
     } else {
         strangers.join("; ")
     };
@@ -303,8 +306,8 @@ fn versions(act: &Act) -> Verdict {
     let found = each_database(act, |name, expected| {
         let version = match act.seen.health_at(name, act.to_ms) {
             Some(Health::Healthy { version }) => version.clone(),
-            Some(Health::Sick { answer }) => format!("sick ({answer})"),
-            Some(Health::Silent) | None => "silent".to_owned(),
+            Some(Health::Sick { answer }) => format!("unhealthy ({answer})"),
+            Some(Health::Silent) | None => "unreachable".to_owned(),
         };
         (
             version == expected.version,
@@ -322,7 +325,7 @@ fn observer_was_awake(act: &Act) -> Verdict {
     let gap_ms = act.seen.scan_gap_ms_max;
     let ok = act.seen.scans > 0 && gap_ms <= SCAN_GAP_MS_MAX;
     let why = format!(
-        "{} looks at the process list, the longest gap {gap_ms} ms",
+        "{} scans of the process list, longest gap {gap_ms} ms",
         act.seen.scans
     );
     Verdict {

@@ -179,12 +179,12 @@ fn a_good_act_is_as_it_should_be() {
     let act = good();
     assert_eq!(bad(&act), Vec::<&str>::new(), "{:#?}", judge(&act));
     let text = render(std::slice::from_ref(&act));
-    assert!(text.contains("n2 (follower in term 3) → n3 (follower in term 3) → n1 (follower in term 4, led at the start)"), "{text}");
+    assert!(text.contains("n2 (follower in term 3) → n3 (follower in term 3) → n1 (follower in term 4, initial leader)"), "{text}");
     assert!(
         text.contains("2201 requests on 8 connections, 0 failed"),
         "{text}"
     );
-    assert!(text.ends_with("Everything is as it should be.\n"), "{text}");
+    assert!(text.ends_with("All checks passed.\n"), "{text}");
     assert!(!is_as_it_should_be(&[]), "no act proves nothing");
 }
 
@@ -238,18 +238,18 @@ fn each_wrong_thing_has_its_verdict() {
             .filter(|found| **found != what && **found != "versions")
             .collect();
         assert!(also.is_empty(), "spoiling {what} also turned {also:?}");
-        assert!(render(&[act]).contains(&format!("BAD  {what}")));
+        assert!(render(&[act]).contains(&format!("FAIL  {what}")));
     }
 }
 
 #[test]
 fn a_control_run_may_fail_requests_and_says_when_it_could_not() {
     let mut act = spoiled(|act| act.expected.failures = Failures::Shown);
-    assert!(render(&[act.clone()]).contains("this control run could not show any"));
+    assert!(render(&[act.clone()]).contains("this control run produced no failures"));
     act.load.sent[7].outcome = Outcome::Failed {
         why: "HTTP 503".to_owned(),
     };
-    assert!(render(&[act.clone()]).contains("HTTP 503; this is the control run"));
+    assert!(render(&[act.clone()]).contains("HTTP 503; failures are expected in this control run"));
     assert_eq!(bad(&act), Vec::<&str>::new());
 }
 

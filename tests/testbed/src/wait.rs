@@ -21,7 +21,9 @@ pub async fn wait_for<T>(
             return Ok(answer);
         }
         if Instant::now() >= deadline {
-            return Err(Error(format!("waited {patience:?} in vain until {what}")));
+            return Err(Error(format!(
+                "timed out after {patience:?} waiting until {what}"
+            )));
         }
         tokio::time::sleep(LAP).await;
     }

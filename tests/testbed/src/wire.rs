@@ -37,9 +37,11 @@ pub enum Error {
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Connect { to, why } => write!(f, "cannot connect to {to}: {why}"),
-            Self::Exchange { to, why } => write!(f, "the exchange with {to} broke: {why}"),
-            Self::Timeout { to, after_ms } => write!(f, "{to} did not answer within {after_ms} ms"),
+            Self::Connect { to, why } => write!(f, "failed to connect to {to}: {why}"),
+            Self::Exchange { to, why } => write!(f, "the request to {to} failed: {why}"),
+            Self::Timeout { to, after_ms } => {
+                write!(f, "{to} did not respond within {after_ms} ms")
+            }
         }
     }
 }

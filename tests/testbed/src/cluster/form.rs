@@ -64,13 +64,14 @@ impl Cluster {
         installed: &Release,
         wire: impl FnMut(&mut Host) -> Result<(), Error>,
     ) -> Result<Self, Error> {
-        say(&format!("everything lies in {}", ground.path.display()));
+        say(&format!("working directory: {}", ground.path.display()));
         let mut hosts: Vec<Host> = NAMES
             .iter()
             .map(|name| Host::new(&ground.path, name))
             .collect::<Result<_, _>>()?;
         hosts.iter_mut().try_for_each(wire)?;
-        let mut origin_port = Port::lease().map_err(Error::at("find a port for", "the origin"))?;
+        let mut origin_port =
+            Port::lease().map_err(Error::at("find a port for", "the download server"))?;
         origin_port.ip = origin;
         let origin = Origin::start(origin_port.socket(), ground.path.join("origin")).await?;
         for host in &hosts {
@@ -107,7 +108,7 @@ impl Cluster {
             self.start_daemon(name)?;
             self.answers(name).await?;
         }
-        wait_until(PATIENCE, "all three members vote", async || {
+        wait_until(PATIENCE, "all three members are voters", async || {
             self.voters().await == NAMES.len()
         })
         .await
@@ -127,9 +128,11 @@ impl Cluster {
         ];
         let answer = self.cli(host, &arguments).await?;
         let token = answer.get("token").and_then(Value::as_str);
-        token
-            .map(str::to_owned)
-            .ok_or_else(|| Error(format!("`cluster init` gave no token: {answer}")))
+        token.map(str::to_owned).ok_or_else(|| {
+            Error(format!(
+                "`aegis-updates cluster init` returned no token: {answer}"
+            ))
+        })
     }
 
     async fn join_token(&self, name: &str) -> Result<String, Error> {
@@ -137,7 +140,7 @@ impl Cluster {
         let path = "/cluster/join-tokens";
         let answer = self.api.post(path, &json!({}), &key, PATIENCE).await?;
         let made: TokenMade = api::read(answer)?;
-        let why = || Error(format!("POST {path} gave no secret"));
+        let why = || Error(format!("POST {path} returned no secret"));
         made.secret.ok_or_else(why)
     }
 
@@ -165,7 +168,7 @@ impl Cluster {
         let output = host.run(self.tools.command(), arguments).await?;
         if !output.status.success() {
             return Err(Error(format!(
-                "`aegis-updates {}` ended with {}: {}",
+                "`aegis-updates {}` failed with {}: {}",
                 arguments.join(" "),
                 output.status,
                 String::from_utf8_lossy(&output.stderr).trim_end()
@@ -179,7 +182,7 @@ impl Cluster {
         let member = self.host(name)?.ports.api.address();
         let api = self.api.clone();
         let mut ended = None;
-        let what = format!("the daemon of {name} answers");
+        let what = format!("the daemon on {name} responds");
         let answered = wait_until(PATIENCE, &what, async || {
             ended = self.daemon_ended();
             let path = "/cluster?consistency=local";
@@ -204,6 +207,6 @@ impl Cluster {
         let leader = self.shown().await?.leader;
         leader
             .map(|leader| leader.to_string())
-            .ok_or_else(|| Error("nobody leads at this moment".to_owned()))
+            .ok_or_else(|| Error("the cluster has no leader".to_owned()))
     }
 }

@@ -55,7 +55,7 @@ impl Host {
     pub fn new(root: &Path, name: &str) -> Result<Self, Error> {
         let directory = root.join(name);
         fs::create_dir_all(&directory)
-            .map_err(Error::at("make the directory", directory.display()))?;
+            .map_err(Error::at("create the directory", directory.display()))?;
         let lease = || Port::lease().map_err(Error::at("find a port for", name));
         Ok(Self {
             name: name.to_owned(),
@@ -135,8 +135,11 @@ impl Host {
         peers: &[String],
         url_allow: &str,
     ) -> Result<(), Error> {
-        let text = toml::to_string(&self.config(timings, peers, url_allow)?)
-            .map_err(|why| Error(format!("cannot write the configuration as TOML: {why}")))?;
+        let text = toml::to_string(&self.config(timings, peers, url_allow)?).map_err(|why| {
+            Error(format!(
+                "failed to serialize the configuration as TOML: {why}"
+            ))
+        })?;
         let path = self.config_path();
         fs::write(&path, text).map_err(Error::at("write", path.display()))
     }
@@ -151,7 +154,7 @@ impl Host {
         let name = self.name.parse();
         Ok(config::Config {
             node: config::Node {
-                name: name.map_err(|why| Error(format!("a host of the demo: {why}")))?,
+                name: name.map_err(|why| Error(format!("invalid host name: {why}")))?,
                 zone: None,
                 joins_watched: false,
                 control_socket: self.directory.join("control.sock"),
@@ -260,7 +263,7 @@ impl Host {
             // A Ctrl-C is the driver's to answer.
             .process_group(0)
             .spawn()
-            .map_err(Error::at("start the daemon of", &self.name))?;
+            .map_err(Error::at("start the daemon on", &self.name))?;
         self.daemon = Some(child);
         self.daemon_starts += 1;
         Ok(())
@@ -308,29 +311,30 @@ impl Host {
             Some(mut child) => child
                 .kill()
                 .await
-                .map_err(Error::at("kill the daemon of", &self.name)),
-            None => Err(Error(format!("no daemon of {} runs", self.name))),
+                .map_err(Error::at("kill the daemon on", &self.name)),
+            None => Err(Error(format!("no daemon is running on {}", self.name))),
         }
     }
 
     /// SIGTERM to the daemon alone, as an operator stops it; returns when it has ended.
     pub async fn stop(&mut self) -> Result<ExitStatus, Error> {
         let child = self.daemon.take();
-        let mut child = child.ok_or_else(|| Error(format!("no daemon of {} runs", self.name)))?;
+        let mut child =
+            child.ok_or_else(|| Error(format!("no daemon is running on {}", self.name)))?;
         let pid = child.id().and_then(|pid| i32::try_from(pid).ok());
         if let Some(pid) = pid.and_then(Pid::from_raw) {
             // Gone already is as good.
             let _ = kill_process(pid, Signal::TERM);
         }
         let ended = child.wait().await;
-        ended.map_err(Error::at("wait for the daemon of", &self.name))
+        ended.map_err(Error::at("wait for the daemon on", &self.name))
     }
 
     /// The daemon's exit, if it ended by itself.
     pub fn ended(&mut self) -> Option<String> {
         let status = self.daemon.as_mut()?.try_wait().ok()??;
         Some(format!(
-            "the daemon of {} ended by itself ({status}); its log: {}",
+            "the daemon on {} exited unexpectedly ({status}); log: {}",
             self.name,
             self.daemon_log().display()
         ))

@@ -63,7 +63,7 @@ impl Ground {
         let directory = tempfile::Builder::new()
             .prefix("aegis-updates-demo-")
             .tempdir()
-            .map_err(Error::at("make a directory in", place.display()))?;
+            .map_err(Error::at("create a directory in", place.display()))?;
         Ok(Self {
             path: directory.path().to_owned(),
             directory: Some(directory),
@@ -93,12 +93,12 @@ impl Cluster {
 
     pub fn host(&self, name: &str) -> Result<&Host, Error> {
         let found = self.hosts.iter().find(|host| host.name == name);
-        found.ok_or_else(|| Error(format!("there is no host {name}")))
+        found.ok_or_else(|| Error(format!("host {name} does not exist")))
     }
 
     pub fn host_mut(&mut self, name: &str) -> Result<&mut Host, Error> {
         let found = self.hosts.iter_mut().find(|host| host.name == name);
-        found.ok_or_else(|| Error(format!("there is no host {name}")))
+        found.ok_or_else(|| Error(format!("host {name} does not exist")))
     }
 
     pub fn names(&self) -> Vec<String> {
@@ -120,7 +120,7 @@ impl Cluster {
     /// A release at the origin, with the URL where daemons get it.
     pub async fn publish(&self, recipe: &Recipe, name: &str) -> Result<(Release, String), Error> {
         let Some(origin) = &self.origin else {
-            return Err(Error("the origin was stopped".to_owned()));
+            return Err(Error("the download server is stopped".to_owned()));
         };
         let reference_node = &self.tools.reference_node;
         let release = recipe.mint(reference_node, &origin.path(name)).await?;
@@ -130,7 +130,7 @@ impl Cluster {
     /// The same for a release that lies there already.
     pub async fn serve(&self, release: &Release) -> Result<(Release, String), Error> {
         let Some(origin) = &self.origin else {
-            return Err(Error("the origin was stopped".to_owned()));
+            return Err(Error("the download server is stopped".to_owned()));
         };
         let name = format!("database-{}-{}", release.version, short(&release.sha256));
         let served = release.copy(&origin.path(&name)).await?;

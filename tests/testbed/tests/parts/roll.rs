@@ -178,7 +178,7 @@ async fn a_roll_that_drains_fails_no_request() {
     assert_eq!(failures(&act.load), Vec::<String>::new());
     let text = report::render(std::slice::from_ref(&act));
     assert!(bad(&act).is_empty(), "{text}");
-    assert!(text.contains("own time: take"), "{text}");
+    assert!(text.contains("overhead: scheduling"), "{text}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
