@@ -78,17 +78,17 @@ struct Member {
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub enum Error {
     /// No member took the request; nothing was done.
-    #[error("no member answered ({}): {why}", tried.join(", "))]
+    #[error("failed to reach any member (tried {}): {why}", tried.join(", "))]
     Unreachable { tried: Vec<String>, why: String },
     /// A write was sent and its answer did not come.
-    #[error("the request was sent and its answer was lost: {why}")]
+    #[error("the request was sent, but no response was received: {why}")]
     OutcomeUnknown { why: String },
     #[error("{}", .0.body)]
     Refused(Refused),
     /// An endpoint or certificate that cannot be used.
     #[error("{what}")]
     Setting { what: String },
-    #[error("the answer of {member} cannot be read: {why}")]
+    #[error("failed to read the response from {member}: {why}")]
     NotUnderstood { member: String, why: String },
 }
 
@@ -243,7 +243,7 @@ impl Client {
     /// Sends a file to the first member that takes the connection; how long that lasts is up to the line.
     pub async fn send_file<T: DeserializeOwned>(&self, to: &str, file: &Path) -> Result<T, Error> {
         let unread = |error: std::io::Error| Error::Setting {
-            what: format!("{}: {error}", file.display()),
+            what: format!("failed to read {}: {error}", file.display()),
         };
         let mut lost = "no endpoint is configured".to_owned();
         for _ in &self.members {
@@ -430,7 +430,7 @@ fn member(endpoint: &Endpoint, authority: Option<&[u8]>) -> Result<Member, Error
             let trust = match authority {
                 Some(pem) => Named::read(pem, None)
                     .map(Trust::Named)
-                    .map_err(|why| unusable(format!("the authority's certificate: {why}")))?,
+                    .map_err(|why| unusable(format!("invalid CA certificate: {why}")))?,
                 None if url.starts_with("https:") => Trust::System,
                 None => Trust::Nobody,
             };
@@ -438,7 +438,12 @@ fn member(endpoint: &Endpoint, authority: Option<&[u8]>) -> Result<Member, Error
         }
     };
     let http = builder.connect_timeout(CONNECT_TIME_MAX).build();
-    let http = http.map_err(|error| unusable(format!("{name}: {}", chain(&error))))?;
+    let http = http.map_err(|error| {
+        unusable(format!(
+            "failed to create a client for {name}: {}",
+            chain(&error)
+        ))
+    })?;
     Ok(Member { name, base, http })
 }
 

@@ -16,39 +16,45 @@ use crate::http::epochs::{Advance, Epochs, ReplaceAdmin};
 
 #[derive(Debug, Subcommand)]
 pub enum Verbs {
-    /// Replace an administrator, also against their will
+    /// Replace an administrator with the signatures of a majority of approvers
     #[command(subcommand)]
     Admin(AdminVerb),
-    /// Epochs: of who is who, and of snapshots
+    /// Show the current epochs, or advance the identity epoch
     #[command(subcommand)]
     Epoch(EpochVerb),
 }
 
 #[derive(Debug, Subcommand)]
 pub enum AdminVerb {
-    /// As an approver, sign that one administrator takes another's place; prints the signature
+    /// Sign an administrator's replacement as an approver, and print the signature
     Sign {
-        /// The id of the token that is to open nothing any more
+        /// ID of the admin token to revoke
         old: String,
-        /// The id of the administrator's token that stays
+        /// ID of the existing admin token that replaces it
         #[arg(long = "with", value_name = "NEW")]
         new: String,
-        /// Your private key; your token has its public half
+        /// Your private key, which must match your token's public key
         #[arg(long, value_name = "FILE")]
         key: PathBuf,
-        /// Not at once, but when this identity epoch begins (`epoch show`, `epoch advance`)
+        /// Identity epoch at which the replacement takes effect [default: immediately]
+        ///
+        /// See `aegis-updates epoch show` and `aegis-updates epoch advance`.
         #[arg(long, value_name = "EPOCH")]
         at_epoch: Option<u64>,
     },
-    /// Put one administrator in another's place, with the signatures of most approvers
+    /// Replace an administrator with the signatures of a majority of approvers
+    ///
+    /// Revokes OLD and undoes its token changes of the last 7 days. OLD does not have to consent.
     Replace {
+        /// ID of the admin token to revoke
         old: String,
+        /// ID of the existing admin token that replaces it
         #[arg(long = "with", value_name = "NEW")]
         new: String,
-        /// What `admin sign` printed; once for each approver
+        /// Signature printed by `admin sign`. Repeat for each approver
         #[arg(long = "signature", value_name = "SIGNATURE", required = true)]
         signatures: Vec<Base64>,
-        /// As they signed it
+        /// Identity epoch that the approvers passed to `admin sign`, if any
         #[arg(long, value_name = "EPOCH")]
         at_epoch: Option<u64>,
     },
@@ -56,19 +62,22 @@ pub enum AdminVerb {
 
 #[derive(Debug, Subcommand)]
 pub enum EpochVerb {
-    /// The current ones
+    /// Show the current identity and snapshot epochs
     Show,
-    /// End the epoch of who is who: what was begun in it and has not ended, does not count
+    /// Start the next identity epoch
+    ///
+    /// Invalidates operations that were started in the current identity epoch and have not
+    /// finished. Administrator replacements that are scheduled for the new epoch take effect.
     Advance,
 }
 
 const EPOCHS: &[Column<Epochs>] = columns![Epochs:
     "cluster" cluster, "identity epoch" identity, "snapshot epoch" snapshot,
-    "administrators" administrators, "to be replaced" replacements as waiting,
+    "administrators" administrators, "scheduled replacements" replacements as waiting,
 ];
 
 fn waiting(replacements: &[Replacement]) -> String {
-    let told = |one: &Replacement| format!("{} by {} at epoch {}", one.old, one.new, one.epoch);
+    let told = |one: &Replacement| format!("{} with {} at epoch {}", one.old, one.new, one.epoch);
     output::cell(&replacements.iter().map(told).collect::<Vec<_>>())
 }
 
@@ -85,14 +94,17 @@ pub async fn run(session: &Session, verbs: Verbs) -> Done {
             check(&epochs, &old, at_epoch)?;
             let cluster = &epochs.cluster;
             let flag = at_epoch.map_or_else(String::new, |epoch| format!(" --at-epoch {epoch}"));
-            let when = at_epoch.map_or_else(String::new, |epoch| format!(", at epoch {epoch}"));
-            let question = format!("Sign that {new} takes the place of {old} in {cluster}{when}?");
+            let when =
+                at_epoch.map_or_else(String::new, |epoch| format!(" at identity epoch {epoch}"));
+            let question =
+                format!("Sign the replacement of {old} with {new} in cluster {cluster}{when}?");
             confirm::agree(session, &question)?;
             let message = statement(cluster, &old, &new, epochs.replaced, at_epoch);
             let signature = keys::signature(&key, message.as_bytes()).await;
             data(&Base64::from(signature.map_err(Failure::usage)?).to_string());
             note!(
-                "hand it to whoever types `aegis-updates admin replace {old} --with {new}{flag}`"
+                "once a majority of the approvers have signed, submit every signature with \
+                 `aegis-updates admin replace {old} --with {new}{flag} --signature SIGNATURE`"
             );
         }
         Verbs::Admin(AdminVerb::Replace {
@@ -121,13 +133,13 @@ pub async fn run(session: &Session, verbs: Verbs) -> Done {
             client
                 .post::<api::Done>("/epochs/identity", &Advance { from })
                 .await?;
-            note!("epoch {} has begun", from + 1);
+            note!("advanced to identity epoch {}", from + 1);
             for due in epochs
                 .replacements
                 .iter()
                 .filter(|one| one.epoch == from + 1)
             {
-                note!("{} is administrator no more, and {} is", due.old, due.new);
+                note!("replaced administrator {} with {}", due.old, due.new);
             }
         }
     }
@@ -139,13 +151,14 @@ fn check(epochs: &Epochs, old: &String, at_epoch: Option<u64>) -> Result<(), Fai
     // Whoever is to go may have revoked the other one.
     if !epochs.administrators.contains(old) {
         let known = epochs.administrators.join(", ");
-        let what = format!("`{old}` is no administrator; these are: {known}");
+        let what = format!("`{old}` is not an administrator (administrators: {known})");
         return Err(Failure::usage(what));
     }
     if let Some(past) = at_epoch.filter(|at| *at <= epochs.identity) {
         let now = epochs.identity;
         let what = format!(
-            "epoch {past} has begun, and this is {now}: name a later one, or none for at once"
+            "identity epoch {past} has already started (current epoch: {now}); pass a later epoch, \
+             or omit `--at-epoch` for an immediate replacement"
         );
         return Err(Failure::usage(what));
     }
@@ -158,13 +171,15 @@ async fn replace(session: &Session, body: ReplaceAdmin, epoch: u64) -> Result<()
         .post::<api::Done>("/admins/replacements", &body)
         .await?;
     if let Some(later) = body.at_epoch.filter(|at| *at > epoch) {
-        note!("{old} is administrator until identity epoch {later} begins; this is {epoch}");
-        note!("the next one begins with `aegis-updates epoch advance`");
-        note!("and by itself whenever a member, an administrator or the trusted root changes");
+        note!("{old} remains an administrator until identity epoch {later} (current: {epoch})");
+        note!("to start the next epoch, run `aegis-updates epoch advance`");
+        note!(
+            "the epoch also advances when a member, an administrator or the trusted root changes"
+        );
         return Ok(());
     }
-    note!("{old} is administrator no more, and {new} is");
-    note!("tokens that {old} made in the last 7 days ended with it");
-    note!("older ones are good still: `aegis-updates token list`");
+    note!("replaced administrator {old} with {new}");
+    note!("tokens that {old} created in the last 7 days are revoked");
+    note!("older tokens remain valid; review them with `aegis-updates token list`");
     Ok(())
 }

@@ -21,11 +21,16 @@ const TRIES: usize = 5;
 
 #[derive(Debug, Subcommand)]
 pub enum ArchiveVerb {
-    /// Write what people decided in this cluster, and its journal, to stdout: pipe it through `age` or `gpg`
+    /// Write a backup of the cluster state and the journal to stdout
+    ///
+    /// The backup is not encrypted. To encrypt it, pipe it through `age` or `gpg`.
     Backup,
-    /// Have a new cluster take over the records of one that was lost; the hosts join anew
+    /// Restore a cluster-state backup into a new cluster
+    ///
+    /// Use this after losing every host. Membership is not restored, so the other hosts must join
+    /// the new cluster.
     Restore {
-        /// What `cluster backup` wrote; - for stdin
+        /// Backup written by `cluster backup`, or - for stdin
         file: PathBuf,
     },
 }
@@ -34,7 +39,7 @@ pub async fn run(session: &Session, verb: ArchiveVerb) -> Result<(), Failure> {
     match verb {
         ArchiveVerb::Backup => backup(session).await,
         ArchiveVerb::Restore { file } if file == Path::new("-") => {
-            let unread = |error| Failure::usage(format!("stdin cannot be read: {error}"));
+            let unread = |error| Failure::usage(format!("failed to read stdin: {error}"));
             let mut copy = NamedTempFile::new().map_err(unread)?;
             io::copy(&mut io::stdin(), &mut copy).map_err(unread)?;
             restore(session, copy.path()).await
@@ -45,8 +50,8 @@ pub async fn run(session: &Session, verb: ArchiveVerb) -> Result<(), Failure> {
 
 async fn backup(session: &Session) -> Result<(), Failure> {
     if io::stdout().is_terminal() {
-        let how =
-            "this is for a file: `aegis-updates cluster backup > FILE`, or `… | age -r KEY > FILE`";
+        let how = "cannot write a backup to a terminal; run `aegis-updates cluster backup > FILE`, or \
+                   `aegis-updates cluster backup | age -r KEY > FILE` to encrypt it";
         return Err(Failure::usage(how));
     }
     let backup = proven(session).await?;
@@ -54,10 +59,11 @@ async fn backup(session: &Session) -> Result<(), Failure> {
     let head = serde_json::to_string(&Versioned::new(Head { backup }));
     let head = head.map_err(|error| Failure::usage(error.to_string()))?;
     say::written(&head)
-        .map_err(|error| Failure::usage(format!("the backup cannot be written: {error}")))?;
+        .map_err(|error| Failure::usage(format!("failed to write the backup: {error}")))?;
     journal::export(session).await?;
     note!(
-        "the records of {cluster}, epoch {epoch}; `aegis-updates cluster restore FILE` gives them to a new cluster"
+        "backed up cluster {cluster} at snapshot epoch {epoch}; to restore it into a new cluster, \
+         run `aegis-updates cluster restore FILE`"
     );
     Ok(())
 }
@@ -67,15 +73,18 @@ async fn proven(session: &Session) -> Result<Records, Failure> {
     for _ in 0..TRIES {
         let taken = snapshot::take(session, ProposeSnapshot::default()).await?;
         if taken.status != SnapshotStatus::Committed {
-            let why = taken.detail.unwrap_or_else(|| "the time is up".to_owned());
-            return Err(Failure::usage(format!("no snapshot could be taken: {why}")));
+            let why = taken.detail.unwrap_or_else(|| "timed out".to_owned());
+            return Err(Failure::usage(format!(
+                "failed to take a state snapshot: {why}"
+            )));
         }
         let records: Records = session.client.get_confirmed("/records").await?;
         if records.snapshot == Some(taken.id) {
             return Ok(records);
         }
     }
-    let why = "this member holds other records than most: ask another, with --endpoint";
+    let why = "this member's cluster state differs from the majority's; \
+               use `--endpoint` to back up from another member";
     Err(Failure::usage(why))
 }
 
@@ -91,11 +100,14 @@ async fn restore(session: &Session, file: &Path) -> Result<(), Failure> {
         rows: kept.cloned().collect(),
     };
     let at = backup.at.unwrap_or_default();
-    let question = format!("Take over the records of {} as of {at}?", backup.cluster);
+    let question = format!(
+        "Restore the state of cluster {} as of {at}?",
+        backup.cluster
+    );
     confirm::agree(session, &question)?;
     let api::Done { .. } = session.client.post("/records", &body).await?;
-    note!("its tokens, scopes and settings hold here, and whose releases are trusted");
-    note!("each other host joins anew: `aegis-updates cluster join-token`");
+    note!("restored the tokens, scopes, settings and trusted release repository");
+    note!("to join the other hosts, create a token for each: `aegis-updates cluster join-token`");
     Ok(())
 }
 
@@ -109,13 +121,15 @@ fn read(file: &Path) -> Result<Records, Failure> {
     format::check(first.as_bytes()).map_err(|newer| bad(newer.to_string()))?;
     let head = serde_json::from_str(&first);
     let Head { backup } =
-        head.map_err(|_| bad("this is no whole backup, or still encrypted".to_owned()))?;
+        head.map_err(|_| bad("not a complete backup, or still encrypted".to_owned()))?;
     let digest = backup.digest();
-    let export = check(file, &[])?.map_err(|what| bad(format!("it was changed: {what}")))?;
+    let export =
+        check(file, &[])?.map_err(|what| bad(format!("the backup was modified: {what}")))?;
     match export.snapshots.iter().any(|taken| taken.records == digest) {
         true => Ok(backup),
         false => Err(bad(
-            "its records were changed: no snapshot in its journal has them".to_owned(),
+            "the backup was modified: its cluster state matches no state snapshot in its journal"
+                .to_owned(),
         )),
     }
 }

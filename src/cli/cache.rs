@@ -14,47 +14,61 @@ use crate::journal::family::Family;
 
 #[derive(Debug, Subcommand)]
 pub enum Verbs {
-    /// Cached values, and from when on they count
+    /// Read, write and invalidate cached values
     #[command(subcommand)]
     Cache(CacheVerb),
 }
 
 #[derive(Debug, Subcommand)]
 pub enum CacheVerb {
-    /// What the member that you ask keeps under a key, if it may still be served
-    Get { key: String },
-    /// Have that member keep a text
+    /// Read a value from the connected member's cache
+    ///
+    /// Exits with status 3 if the key is not cached or its value was invalidated.
+    Get {
+        /// Cache key
+        key: String,
+    },
+    /// Store a value in the connected member's cache
     Set {
+        /// Cache key
         key: String,
+        /// Text to store
         value: String,
-        /// In which it is true
+        /// Cache epoch that the value belongs to
         #[arg(long)]
         epoch: u64,
     },
-    /// Whether a value of that epoch may be served; exit code 3: no
+    /// Check whether a key's value from a given cache epoch is still valid
+    ///
+    /// Exits with status 3 if it was invalidated.
     Valid {
+        /// Cache key
         key: String,
+        /// Cache epoch of the value
         #[arg(long)]
         epoch: u64,
     },
-    /// Have no member serve what is from before an epoch
+    /// Invalidate values from before a cache epoch on every member
+    ///
+    /// An invalidation cannot be undone.
     Invalidate {
-        #[arg(required_unless_present = "all")]
+        /// Cache keys to invalidate
+        #[arg(required_unless_present = "all", value_name = "KEY")]
         keys: Vec<String>,
-        /// Whatever is cached
+        /// Invalidate every key
         #[arg(long, conflicts_with = "keys")]
         all: bool,
-        /// The first whose values may be served
+        /// Oldest cache epoch that remains valid
         #[arg(long)]
         epoch: u64,
     },
-    /// Every invalidation from now on, as it happens
+    /// Print invalidations as they happen
     Follow,
 }
 
 const CACHED: &[Column<Cached>] = columns![Cached:
-    "key" key, "value" value as text, "epoch" epoch, "served from epoch" floor,
-    "found until now" hit_ratio as percent,
+    "key" key, "value" value as text, "epoch" epoch, "valid from epoch" floor,
+    "hit ratio" hit_ratio as percent,
 ];
 
 pub async fn run(session: &Session, Verbs::Cache(verb): Verbs) -> Done {
@@ -64,7 +78,7 @@ pub async fn run(session: &Session, Verbs::Cache(verb): Verbs) -> Done {
             let answer: Cached = client.get_confirmed(&path(&key)).await?;
             output::fields(session.globals.output, &answer, &answer, CACHED);
             if answer.value.is_none() {
-                note!("nothing that may be served is kept there");
+                note!("no valid value is cached for {key} on this member");
                 return Ok(Exit::Refused);
             }
         }
@@ -75,7 +89,9 @@ pub async fn run(session: &Session, Verbs::Cache(verb): Verbs) -> Done {
             };
             let api::Done { changed } = client.put(&path(&key), &body).await?;
             if !changed {
-                note!("{key} is not kept: a newer value is there, or epoch {epoch} is over");
+                note!(
+                    "{key} was not stored: a newer value exists, or cache epoch {epoch} was invalidated"
+                );
                 return Ok(Exit::Refused);
             }
         }
@@ -83,18 +99,18 @@ pub async fn run(session: &Session, Verbs::Cache(verb): Verbs) -> Done {
             let answer: Cached = client.get_confirmed(&path(&key)).await?;
             let floor = answer.floor;
             if epoch < floor {
-                note!("no: {key} is served from epoch {floor} on");
+                note!("no: values of {key} are valid from cache epoch {floor}");
                 return Ok(Exit::Refused);
             }
-            note!("yes: {key} is served from epoch {floor} on");
+            note!("yes: values of {key} are valid from cache epoch {floor}");
         }
         CacheVerb::Follow => return follow_family(session, Family::CacheInvalidated).await,
         CacheVerb::Invalidate { keys, epoch, .. } => {
             let body = Invalidate { keys, epoch };
             let api::Done { changed } = client.post("/cache/invalidations", &body).await?;
             match changed {
-                true => note!("served from epoch {epoch} on, at every member"),
-                false => note!("it was so already"),
+                true => note!("invalidated values from before cache epoch {epoch} on every member"),
+                false => note!("no change: already invalidated"),
             }
         }
     }

@@ -23,152 +23,190 @@ use crate::machine::commands as machine;
 
 #[derive(Debug, Subcommand)]
 pub enum Verbs {
-    /// The cluster's members and leader
+    /// Manage the cluster's members, settings, holds and backups
     #[command(subcommand)]
     Cluster(ClusterVerb),
 }
 
 #[derive(Debug, Subcommand)]
 pub enum ClusterVerb {
-    /// Form a new cluster on this host; done once, on one host
+    /// Create a new cluster on this host
+    ///
+    /// Run this once, on one host. Add the other hosts with `aegis-updates cluster join`.
     Init {
-        #[arg(long, default_value = DEFAULT_CONFIG)]
+        /// Path to the daemon's configuration file
+        #[arg(long, default_value = DEFAULT_CONFIG, value_name = "FILE")]
         config: PathBuf,
-        /// Your own CA's certificate instead of a new CA; with --ca-key
-        #[arg(long, requires = "ca_key")]
+        /// Use this CA certificate instead of generating a CA. Requires --ca-key
+        #[arg(long, requires = "ca_key", value_name = "FILE")]
         ca_certificate: Option<PathBuf>,
-        /// Its key: every voter will hold a copy, with which hosts are admitted
-        #[arg(long, requires = "ca_certificate")]
+        /// Private key of that CA. Every voter stores a copy, to admit new hosts
+        #[arg(long, requires = "ca_certificate", value_name = "FILE")]
         ca_key: Option<PathBuf>,
     },
-    /// Go on from this host alone, after a majority of the members was lost for good; its daemon must be stopped
+    /// Recover the cluster from this host after permanently losing a majority
+    ///
+    /// This host becomes the only member. Stop its daemon first.
     Recover {
-        #[arg(long, default_value = DEFAULT_CONFIG)]
+        /// Path to the daemon's configuration file
+        #[arg(long, default_value = DEFAULT_CONFIG, value_name = "FILE")]
         config: PathBuf,
     },
-    /// Make this host a member of a cluster; its daemon is started afterwards
+    /// Join this host to an existing cluster
+    ///
+    /// Start the daemon after joining.
     Join {
-        #[arg(long, default_value = DEFAULT_CONFIG)]
+        /// Path to the daemon's configuration file
+        #[arg(long, default_value = DEFAULT_CONFIG, value_name = "FILE")]
         config: PathBuf,
-        /// The file that holds the join token
-        #[arg(long)]
+        /// File that contains a token from `cluster join-token`
+        #[arg(long, value_name = "FILE")]
         join_token_file: PathBuf,
     },
-    /// Leader, term, voters, and the member that answers
+    /// Show the cluster's leader, term and voters, and the connected member
     Show,
-    /// Every member: voter or learner, and where it is reached
+    /// List the members with their roles and addresses
     Members,
-    /// Who leads
+    /// Show the current leader
     Leader,
-    /// Hand leadership to a node's member
-    Transfer { node: String },
-    /// Tell the member you ask where another is reached now; for a cluster whose hosts have all moved
-    Moved {
+    /// Transfer leadership to another member
+    Transfer {
+        /// Node that becomes the leader
         node: String,
-        /// host:port of its listen.members
+    },
+    /// Give the connected member the new address of another member
+    ///
+    /// If every host's address changed, run this on one host, once for each other node.
+    Moved {
+        /// Node whose address changed
+        node: String,
+        /// New address of its member listener (`listen.members`)
+        #[arg(value_name = "HOST:PORT")]
         peer: String,
     },
-    /// Make a learner a voter
-    Promote { node: String },
-    /// Make a voter a learner
-    Demote { node: String },
-    /// Have one member take another's place; NEW has joined before
+    /// Promote a learner to voter
+    Promote {
+        /// Node to promote
+        node: String,
+    },
+    /// Demote a voter to learner
+    Demote {
+        /// Node to demote
+        node: String,
+    },
+    /// Replace a member with one that has already joined
     Replace {
-        /// The member that leaves
+        /// Node to remove from the cluster
         old: String,
-        /// The one that stays in its place
+        /// Node that replaces it
         #[arg(long = "with", value_name = "NEW")]
         new: String,
     },
-    /// Take a node out of the cluster; its database is not touched
-    Remove { node: String },
-    /// Change what was set when the cluster was formed
+    /// Remove a node from the cluster without affecting its database
+    Remove {
+        /// Node to remove
+        node: String,
+    },
+    /// Change the cluster's settings
     Set(Settings),
-    /// Replace the cluster's CA, whose key every voter holds, while all goes on; remove lost or stolen hosts first
+    /// Replace the cluster's CA without downtime
+    ///
+    /// Every voter stores the CA's private key. Remove lost or stolen hosts first.
     RotateCa {
-        /// Your own CA's certificate instead of a new CA; with --ca-key
-        #[arg(long, requires = "ca_key")]
+        /// Use this CA certificate instead of generating a CA. Requires --ca-key
+        #[arg(long, requires = "ca_key", value_name = "FILE")]
         ca_certificate: Option<PathBuf>,
-        /// Its key: every voter will hold a copy
-        #[arg(long, requires = "ca_certificate")]
+        /// Private key of that CA. Every voter stores a copy
+        #[arg(long, requires = "ca_certificate", value_name = "FILE")]
         ca_key: Option<PathBuf>,
     },
-    /// Raise the cluster version for good, once every member's daemon supports it
+    /// Raise the cluster version permanently
+    ///
+    /// Every member's daemon must support the new version. This cannot be undone.
     Finalize {
-        /// The newest that the members support where absent
-        #[arg(long)]
+        /// Cluster version to raise to [default: newest that all members support]
+        #[arg(long, value_name = "VERSION")]
         to: Option<u32>,
     },
     #[command(flatten)]
     Hold(HoldVerb),
     #[command(flatten)]
     Archive(ArchiveVerb),
-    /// Whether a host may be restarted now, for a new package or kernel. Exit code 0: yes; 3: not now
+    /// Check whether a host can be restarted now
+    ///
+    /// Run this before you install a new package or kernel. Exits with status 0 if the host can be
+    /// restarted, and 3 if it cannot.
     CanStop {
+        /// Node that runs on the host
         node: String,
-        /// Until it may, or until --timeout
+        /// Wait until the host can be restarted, or until --timeout
         #[arg(long)]
         wait: bool,
     },
-    /// Make a token with which one host may join
+    /// Create a token that lets one host join the cluster
     JoinToken {
-        /// How long it is good, as in 10m; 1h where absent
-        #[arg(long)]
+        /// Lifetime of the token, such as 10m [default: 1h]
+        #[arg(long, value_name = "DURATION")]
         ttl: Option<Millis>,
     },
 }
 
 #[derive(Debug, Args)]
 pub struct Settings {
-    /// Where releases may come from, all of it: as in https://releases.example.com/
-    #[arg(long, value_delimiter = ',')]
+    /// URL prefixes that releases may come from. Replaces the existing list
+    ///
+    /// Separate prefixes with commas, as in `https://releases.example.com/,upload://`.
+    #[arg(long, value_delimiter = ',', value_name = "URL")]
     url_allow: Option<Vec<String>>,
-    /// Where `roll VERSION` finds a release: as in https://releases.example.com/{version}/aegis-server
+    /// URL template that `roll VERSION` downloads releases from
+    ///
+    /// For example, `https://releases.example.com/{version}/aegis-server`.
     #[arg(long, value_name = "URL")]
     release_source: Option<String>,
-    /// How many members vote at most; an odd number
-    #[arg(long)]
+    /// Maximum number of voters. Must be odd
+    #[arg(long, value_name = "N")]
     max_voters: Option<usize>,
-    /// How many people must approve an update that somebody else made; 0: none
-    #[arg(long)]
+    /// Approvals that an update needs from people other than its author (0: none)
+    #[arg(long, value_name = "N")]
     approvals: Option<usize>,
-    /// After how many identity epochs a snapshot is taken by itself; 0: never
-    #[arg(long, value_name = "EPOCHS")]
+    /// Take a state snapshot automatically every N identity epochs (0: never)
+    #[arg(long, value_name = "N")]
     snapshot_every: Option<u64>,
 }
 
 /// What is to be done on the host of a former member.
 fn left(node: &str) {
     note!(
-        "{node} is no member any more. Does its host still exist: stop the daemon of {node}, then \
-         `aegis-updates node leave` on that host"
+        "removed {node} from the cluster; if its host still exists, stop the daemon on {node} and \
+         run `aegis-updates node leave` there"
     );
     note!(
-        "if it ever voted it has the CA's key, too: `aegis-updates cluster rotate-ca` makes that worthless"
+        "if {node} was ever a voter, it has the CA's private key; replace the CA with \
+         `aegis-updates cluster rotate-ca`"
     );
 }
 
 const CLUSTER: &[Column<Cluster>] = columns![Cluster:
     "cluster" cluster, "version" version, "incarnation" incarnation, "leader" leader, "term" term,
-    "voters" voters, "learners" learners, "changing" changing, "CA" replacing_ca,
-    "live plans" live_plans, "releases from" settings as origins, "approvals" settings as approvals,
-    "asked" asked.node, "its role" asked.role, "supports up to" asked.supports.newest,
-    "applied" asked.applied, "quorum heard, ms ago" asked.quorum_ack_age_ms,
+    "voters" voters, "learners" learners, "membership changing" changing, "CA rotation" replacing_ca,
+    "active plans" live_plans, "allowed URLs" settings as origins, "required approvals" settings as approvals,
+    "connected to" asked.node, "member role" asked.role, "max supported version" asked.supports.newest,
+    "applied index" asked.applied, "quorum ack age (ms)" asked.quorum_ack_age_ms,
     "plaintext" asked.insecure_plaintext,
 ];
 const LEADER: &[Column<Cluster>] = columns![Cluster:
     "leader" leader, "term" term,
 ];
 const MEMBERS: &[Column<Member>] = columns![Member:
-    "NODE" node, "MEMBER" member, "ROLE" role, "LEADS" leads, "PEER" peer, "API" api, "ZONE" zone,
-    "SUPPORTS" supports as newest,
+    "NODE" node, "MEMBER" member, "ROLE" role, "LEADER" leads, "PEER" peer, "API" api, "ZONE" zone,
+    "MAX VERSION" supports as newest,
 ];
 
 pub async fn run(session: &Session, Verbs::Cluster(verb): Verbs) -> Done {
     let client = &session.client;
     match verb {
         ClusterVerb::Init { .. } | ClusterVerb::Join { .. } | ClusterVerb::Recover { .. } => {
-            let what = "this verb is carried out on the host itself";
+            let what = "this command must be run locally on the host";
             return Err(Failure::usage(what));
         }
         ClusterVerb::Show => show(session, CLUSTER).await?,
@@ -181,21 +219,29 @@ pub async fn run(session: &Session, Verbs::Cluster(verb): Verbs) -> Done {
         ClusterVerb::Transfer { node } => {
             let body = Transfer { to: node };
             client.post::<api::Done>("/cluster/leader", &body).await?;
-            note!("{} leads", body.to);
+            note!("transferred leadership to {}", body.to);
         }
         ClusterVerb::Moved { node, peer } => moved(session, &node, peer).await?,
         ClusterVerb::Promote { node } => {
             change(session, &node, "promote").await?;
-            note!("{node} votes");
+            note!("promoted {node} to voter");
         }
         ClusterVerb::Demote { node } => {
-            confirm::by_name(session, &format!("{node} will not vote any more.")).await?;
+            confirm::by_name(
+                session,
+                &format!("{node} will be demoted to learner and stop voting."),
+            )
+            .await?;
             change(session, &node, "demote").await?;
-            note!("{node} votes no more");
+            note!("demoted {node} to learner");
         }
         ClusterVerb::Replace { old, new } => replace(session, Replace { old, new }).await?,
         ClusterVerb::Remove { node } => {
-            confirm::by_name(session, &format!("{node} will not be a member any more.")).await?;
+            confirm::by_name(
+                session,
+                &format!("{node} will be removed from the cluster."),
+            )
+            .await?;
             let path = format!("/cluster/members/{node}");
             client.delete::<api::Done>(&path).await?;
             left(&node);
@@ -209,13 +255,13 @@ pub async fn run(session: &Session, Verbs::Cluster(verb): Verbs) -> Done {
             ca_key,
         } => rotate_ca(session, ca_certificate.zip(ca_key)).await?,
         ClusterVerb::Finalize { to } => {
-            let what = "The cluster version is raised. There is no way back: daemons that do not \
-                        support it will not start any more.";
+            let what = "Raising the cluster version cannot be undone. Daemons that do not \
+                        support the new version will no longer start.";
             confirm::by_name(session, what).await?;
             let version = to.map(crate::base::version::Cluster);
             let body = Finalize { version };
             let raised: Finalized = client.post("/cluster/finalize", &body).await?;
-            note!("the cluster is at version {}", raised.version);
+            note!("the cluster version is {}", raised.version);
         }
         ClusterVerb::JoinToken { ttl } => {
             let ttl = ttl.map(|ttl| ttl.to_string());
@@ -249,30 +295,30 @@ async fn set(session: &Session, settings: Settings) -> Result<(), Failure> {
         return Ok(());
     };
     if !changed {
-        note!("it was so already");
+        note!("no change: the settings already have these values");
     }
     if body.url_allow.is_some() {
-        note!("releases may come from {}", now.url_allow.join(", "));
+        note!("allowed release URLs: {}", now.url_allow.join(", "));
     }
     if body.max_voters.is_some() {
-        note!("at most {} members vote", now.voters_max);
+        note!("maximum number of voters: {}", now.voters_max);
     }
     if body.release_source.is_some()
         && let Some(source) = &now.release_source
     {
-        note!("`aegis-updates roll VERSION` takes it from {source}");
+        note!("`aegis-updates roll VERSION` downloads releases from {source}");
     }
     match now.approvals {
         _ if body.approvals.is_none() => {}
-        0 => note!("an update needs nobody's approval"),
-        1 => note!("an update begins once somebody else than its maker approved it"),
-        more => note!("an update begins once {more} others than its maker approved it"),
+        0 => note!("updates do not require approval"),
+        1 => note!("updates require 1 approval from someone other than their author"),
+        more => note!("updates require {more} approvals from people other than their author"),
     }
     match body.snapshot_every {
         None => {}
-        Some(0) => note!("snapshots are taken when somebody asks for one"),
+        Some(0) => note!("automatic state snapshots are turned off"),
         Some(every) => {
-            note!("a snapshot is taken at the latest {every} identity epochs after the last")
+            note!("a state snapshot is taken at least once every {every} identity epochs")
         }
     }
     Ok(())
@@ -281,7 +327,7 @@ async fn set(session: &Session, settings: Settings) -> Result<(), Failure> {
 async fn rotate_ca(session: &Session, own: Option<(PathBuf, PathBuf)>) -> Result<(), Failure> {
     let read = |path: &Path| {
         let text = std::fs::read_to_string(path);
-        text.map_err(|error| Failure::usage(format!("{} cannot be read: {error}", path.display())))
+        text.map_err(|error| Failure::usage(format!("failed to read {}: {error}", path.display())))
     };
     let own = own.map(|(certificate, key)| {
         let (certificate, key) = (read(&certificate)?, read(&key)?);
@@ -293,24 +339,26 @@ async fn rotate_ca(session: &Session, own: Option<(PathBuf, PathBuf)>) -> Result
     let api::Done { changed } = session.client.post("/cluster/ca", &body).await?;
     match changed {
         true => note!(
-            "the cluster's CA is being replaced; it ends by itself when every member has followed"
+            "CA rotation started; it completes automatically once every member uses the new CA"
         ),
         false => note!(
-            "the cluster's CA is being replaced already; wait for the end to replace it again"
+            "a CA rotation is already in progress; wait for it to finish before starting another"
         ),
     }
-    note!("`aegis-updates cluster show` says whom it waits for, until it is over");
-    note!("join tokens made before the end stop working; make new ones then");
+    note!("to see which members it is waiting for, run `aegis-updates cluster show`");
+    note!(
+        "join tokens created before the rotation completes stop working; create new ones after it"
+    );
     Ok(())
 }
 
 async fn replace(session: &Session, body: Replace) -> Result<(), Failure> {
     let Replace { old, new } = &body;
-    let what = format!("{old} will not be a member any more, and {new} takes its place.");
+    let what = format!("{old} will be removed from the cluster and replaced with {new}.");
     confirm::by_name(session, &what).await?;
     let path = "/cluster/replacements";
     session.client.post::<api::Done>(path, &body).await?;
-    note!("{new} took the place of {old}");
+    note!("replaced {old} with {new}");
     left(old);
     Ok(())
 }
@@ -319,7 +367,7 @@ async fn replace(session: &Session, body: Replace) -> Result<(), Failure> {
 async fn moved(session: &Session, node: &str, peer: String) -> Result<(), Failure> {
     let (path, body) = (format!("/cluster/members/{node}/address"), Moved { peer });
     session.client.post::<api::Done>(&path, &body).await?;
-    note!("{node} is looked for at {}", body.peer);
+    note!("this member now connects to {node} at {}", body.peer);
     Ok(())
 }
 

@@ -38,7 +38,9 @@ pub fn session(globals: Globals) -> Result<Session, Failure> {
         .as_ref()
         .is_some_and(|reason| reason.chars().any(char::is_control))
     {
-        return Err(Failure::usage("a reason is one line of text"));
+        return Err(Failure::usage(
+            "`--reason` must be a single line without control characters",
+        ));
     }
     let context = context(&globals)?;
     let token = token(&globals, &context)?;
@@ -93,7 +95,7 @@ fn endpoint(text: &str) -> Result<Endpoint, Failure> {
         return Ok(Endpoint::Url(text.to_owned()));
     }
     Err(Failure::usage(format!(
-        "`{text}` is no endpoint; write https://host:port or unix:/path"
+        "invalid endpoint `{text}`: expected http://HOST:PORT, https://HOST:PORT or unix:PATH"
     )))
 }
 
@@ -113,7 +115,7 @@ fn context(globals: &Globals) -> Result<Context, Failure> {
     contexts.contexts.get(name).cloned().ok_or_else(|| {
         let known: Vec<_> = contexts.contexts.keys().map(String::as_str).collect();
         Failure::usage(format!(
-            "there is no context `{name}`; there are: {}",
+            "unknown context `{name}` (available contexts: {})",
             known.join(", ")
         ))
     })
@@ -122,5 +124,5 @@ fn context(globals: &Globals) -> Result<Context, Failure> {
 fn text_of(path: impl AsRef<Path>) -> Result<String, Failure> {
     let path = path.as_ref();
     std::fs::read_to_string(path)
-        .map_err(|error| Failure::usage(format!("{} cannot be read: {error}", path.display())))
+        .map_err(|error| Failure::usage(format!("failed to read {}: {error}", path.display())))
 }

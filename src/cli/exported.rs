@@ -60,10 +60,11 @@ pub async fn verify_kept(session: &Session) -> Done {
     } = &found;
     match (session.globals.output, &found.broken) {
         (Format::Table, None) => data(&format!(
-            "{records} records on {node}: nothing was changed, and none is missing\nchain: {chain}"
+            "verified {records} records on {node}: none modified or missing\nchain: {chain}"
         )),
         (Format::Table, Some(what)) => note!(
-            "the journal on {node} is damaged: {what}\n  help: export it at another member; then `aegis-updates cluster remove {node}`, and let it join anew"
+            "the journal on {node} is corrupt: {what}\n  help: export the journal from another member, \
+             then run `aegis-updates cluster remove {node}` and rejoin the host"
         ),
         (format, _) => output::fields(format, &found, &found, VERIFIED),
     }
@@ -77,11 +78,11 @@ pub async fn verify_kept(session: &Session) -> Done {
 /// `Err`: it cannot be read; or what is wrong with it.
 pub fn check(path: &Path, wanted: &[Digest]) -> Result<Result<Export, String>, Failure> {
     let mut records = read(path)?;
-    let unreadable = || Failure::usage(format!("{}: there is no record in it", path.display()));
+    let unreadable = || Failure::usage(format!("{} contains no journal records", path.display()));
     let first = records.next().ok_or_else(unreadable)??;
     let Some(start) = beginning(path, &first)? else {
         return Ok(Err(format!(
-            "record {} was changed, or those before it are missing",
+            "record {} was modified, or earlier records are missing",
             first.place()
         )));
     };
@@ -134,7 +135,9 @@ fn read(path: &Path) -> Result<impl Iterator<Item = Result<Record, Failure>>, Fa
         let line = line.map_err(|error| unreadable(error.to_string()))?;
         format::check(line.as_bytes()).map_err(|newer| unreadable(newer.to_string()))?;
         let record = serde_json::from_str(&line);
-        record.map_err(|error| unreadable(format!("line {number} is no record: {error}")))
+        record.map_err(|error| {
+            unreadable(format!("invalid journal record on line {number}: {error}"))
+        })
     }))
 }
 
@@ -143,7 +146,7 @@ impl Export {
         if record.link(&self.chain) != record.chain {
             let place = record.place();
             return Err(format!(
-                "record {place} was changed, or one before it is missing"
+                "record {place} was modified, or an earlier record is missing"
             ));
         }
         match record.fact.known() {
@@ -155,7 +158,9 @@ impl Export {
                 signature,
             }) => {
                 if !is_by(key.as_bytes(), statement.as_bytes(), signature.as_bytes()) {
-                    return Err(format!("{by} did not sign the approval of {plan}"));
+                    return Err(format!(
+                        "invalid signature from {by} on the approval of {plan}"
+                    ));
                 }
                 self.signed += 1;
             }
@@ -170,7 +175,9 @@ impl Export {
                 let statement = statement(&cluster, snapshot, epoch, &digest);
                 let mut all = signatures.iter();
                 if let Some((node, _)) = all.find(|(_, signed)| !signed.is_of(&statement)) {
-                    return Err(format!("{node} did not sign snapshot {snapshot}"));
+                    return Err(format!(
+                        "invalid signature from {node} on state snapshot {snapshot}"
+                    ));
                 }
                 self.snapshots.push(Taken {
                     snapshot,

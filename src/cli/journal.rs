@@ -31,32 +31,38 @@ const PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Subcommand)]
 pub enum Verbs {
-    /// The audit journal
+    /// Read, export, verify and prune the audit journal
     #[command(subcommand)]
     Journal(JournalVerb),
 }
 
 #[derive(Debug, Subcommand)]
 pub enum JournalVerb {
-    /// What happened, newest first
+    /// List journal records, newest first
     List(List),
-    /// What happens from now on, as it happens
+    /// Print new journal records as they are written
     Follow {
         #[command(flatten)]
         about: About,
     },
-    /// Every record, oldest first, as JSON lines
+    /// Write every record to stdout as JSON lines, oldest first
     Export,
-    /// Check that an export is as it was recorded: nothing changed, nothing missing in between
+    /// Check that no journal record was modified or removed
+    ///
+    /// Exits with status 3 if the check fails. Records that are missing from the end of an export
+    /// are not detected.
     Verify {
-        /// Absent: the journal that the member holds which you ask
+        /// Export to verify [default: the connected member's journal]
         file: Option<PathBuf>,
     },
-    /// Let the members forget what an export has, up to a snapshot in it
+    /// Delete exported records from every member
+    ///
+    /// Deletes records up to the newest state snapshot that is in the export and older than --keep.
     Prune {
+        /// Export written by `journal export`
         file: PathBuf,
-        /// Whatever is younger stays, for those who look back
-        #[arg(long, default_value = "7d")]
+        /// How much recent history to keep, counted back from the newest state snapshot
+        #[arg(long, default_value = "7d", value_name = "DURATION")]
         keep: Millis,
     },
 }
@@ -65,41 +71,41 @@ pub enum JournalVerb {
 pub struct List {
     #[command(flatten)]
     about: About,
-    /// Only from then on: 2h for two hours ago, or a time in UTC as in 2026-12-19T03:00
-    #[arg(long)]
+    /// Show records since this time, such as 2h (ago) or 2026-12-19T03:00 (UTC)
+    #[arg(long, value_name = "TIME")]
     since: Option<Moment>,
-    /// Only up to then
-    #[arg(long)]
+    /// Show records up to this time, in the same format as --since
+    #[arg(long, value_name = "TIME")]
     until: Option<Moment>,
-    /// How many; 30 where absent, or 1000 with --since
-    #[arg(long)]
+    /// Maximum number of records [default: 30, or 1000 with --since]
+    #[arg(long, value_name = "N")]
     limit: Option<usize>,
-    /// Only what is older than this place, as in 1234.0
-    #[arg(long)]
+    /// Show records before this position, such as 1234.0
+    #[arg(long, value_name = "POSITION")]
     before: Option<Place>,
-    /// List every record after this position, oldest first, as in 1234.0 [default limit: 100]
-    #[arg(long, hide = true, conflicts_with = "before")]
+    /// Show records after this position, oldest first, with a default limit of 100
+    #[arg(long, hide = true, conflicts_with = "before", value_name = "POSITION")]
     after: Option<Place>,
-    /// Without the steps of single nodes, and who leads: for a look at a whole week
+    /// Omit per-node steps and leader changes
     #[arg(long, conflicts_with = "all")]
     overview: bool,
-    /// Every record, with its place and fields
+    /// Show every record, with its position and fields
     #[arg(short = 'v', long)]
     all: bool,
 }
 
 #[derive(Debug, Default, Args)]
 pub struct About {
-    /// Only of this plan
+    /// Show only records of this plan
     #[arg(long)]
     plan: Option<PlanId>,
-    /// Only facts of this family
+    /// Show only records of this event family
     #[arg(long)]
     family: Option<Family>,
-    /// Only of this node
+    /// Show only records of this node
     #[arg(long)]
     node: Option<NodeName>,
-    /// Only what this person did, or people with this token or on this node's host
+    /// Show only actions by this person, with this token, or from this node's host
     #[arg(long, value_name = "NAME", value_parser = named)]
     by: Option<NodeName>,
 }
@@ -109,7 +115,7 @@ fn named(text: &str) -> Result<NodeName, String> {
     let name = text.strip_prefix("host ").unwrap_or(text);
     let name = name.split('@').next().unwrap_or(name);
     name.parse()
-        .map_err(|_| format!("`{name}` is no name of a token or node"))
+        .map_err(|_| format!("`{name}` is not a valid token or node name"))
 }
 
 /// Names and values: parameters of a request, and flags of the command that asks for the next page.
@@ -164,7 +170,7 @@ async fn list(session: &Session, asked: &List) -> Done {
     if format == Format::Table
         && let Some(next) = journal.next_cursor
     {
-        note!("{more}: `{}`", asked.again(&words, next));
+        note!("for {more} records, run `{}`", asked.again(&words, next));
     }
     Ok(Exit::Reached)
 }
@@ -216,7 +222,7 @@ async fn follow(session: &Session, about: &About) -> Done {
             }
             Err(error) if may_pass(&error) => {
                 if !is_lost {
-                    note!("{error}; still trying");
+                    note!("{error}; retrying");
                 }
                 is_lost = true;
             }
@@ -258,7 +264,7 @@ pub(super) async fn export(session: &Session) -> Done {
             break;
         }
     }
-    note!("{count} records; `aegis-updates journal verify FILE` checks them");
+    note!("exported {count} records; verify them with `aegis-updates journal verify FILE`");
     Ok(Exit::Reached)
 }
 
@@ -272,7 +278,7 @@ fn unwritten(error: &io::Error) -> Done {
     match error.kind() {
         ErrorKind::BrokenPipe => Ok(Exit::Reached),
         _ => Err(Failure::usage(format!(
-            "the records cannot be written: {error}"
+            "failed to write the journal records: {error}"
         ))),
     }
 }
@@ -292,24 +298,25 @@ fn verify(path: &Path) -> Done {
         ..
     } in &export.snapshots
     {
-        say::data(&format!("snapshot {snapshot} says journal {chain}"));
+        say::data(&format!("state snapshot {snapshot}: journal chain {chain}"));
         if !signers.is_empty() {
             say::data(&format!(
-                "  signed by the first majority that agreed: {}",
+                "  signed by the first majority to agree: {}",
                 output::cell(signers)
             ));
         }
     }
     say::data(&format!(
-        "{} records from {} to {}: nothing was changed, and none is missing in between\nchain: {}",
+        "verified {} records from {} to {}: none modified or missing in between\nchain: {}",
         export.count, export.first, export.last, export.chain
     ));
     note!(
-        "its end is not checked: `aegis-updates journal verify` gives the chain of a member's newest record"
+        "records missing from the end are not detected; run `aegis-updates journal verify` to \
+         compare with the chain of a member's newest record"
     );
     if export.signed > 0 {
         say::data(&format!(
-            "{} approvals, each signed by the key that it names",
+            "verified {} approvals, each signed by the key that it names",
             export.signed
         ));
     }
@@ -326,28 +333,31 @@ async fn prune(session: &Session, path: &Path, keep: Millis) -> Done {
     let old = old.filter(|one| ended(one).is_some_and(|ended| ended <= until));
     let chains: Vec<Digest> = old.filter_map(|one| one.chain).collect();
     if chains.is_empty() {
-        note!("nothing is pruned yet: the members have no snapshot that is {keep} old");
+        note!("nothing to prune: no state snapshot is at least {keep} older than the newest one");
         return Ok(Exit::Reached);
     }
     let export = match check(path, &chains)? {
         Ok(export) => export,
         Err(what) => {
-            note!("nothing is pruned: {what}");
+            note!("nothing was pruned because the export failed verification: {what}");
             return Ok(Exit::Refused);
         }
     };
     let Some(chain) = export.found else {
-        note!("nothing is pruned: this export ends before any snapshot that is {keep} old");
+        note!(
+            "nothing was pruned: the export contains no state snapshot that is at least {keep} \
+             older than the newest one"
+        );
         return Ok(Exit::Refused);
     };
     let body = PruneJournal { chain };
     let api::Done { changed } = session.client.post("/journal/prune", &body).await?;
     match changed {
         true => note!(
-            "what {} has is on no member any more: keep it",
+            "pruned the journal; keep {}, because the members no longer have the pruned records",
             path.display()
         ),
-        false => note!("the members had pruned this already"),
+        false => note!("no change: these records were already pruned"),
     }
     Ok(Exit::Reached)
 }

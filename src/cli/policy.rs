@@ -19,31 +19,43 @@ const ACTIVATION: &str = "/policies/activation/cluster";
 
 #[derive(Debug, Subcommand)]
 pub enum Verbs {
-    /// What may be rolled, and when that happens by itself
+    /// Manage the policy for rolling signed releases automatically
     #[command(subcommand)]
     Policy(PolicyVerb),
 }
 
 #[derive(Debug, Subcommand)]
 pub enum PolicyVerb {
-    /// The rules of the whole cluster; `scope list` has those of scopes
+    /// Show the cluster-wide policy
+    ///
+    /// For the policies of scopes, run `aegis-updates scope list`.
     Get,
-    /// Let the newest signed release be rolled by itself, and a revoked one taken back, while every node is well
+    /// Set the update window for automatic rolls
+    ///
+    /// During the window, the cluster rolls the newest signed release and rolls back a revoked one,
+    /// provided that every node is healthy.
     Set {
-        /// Days and hours in UTC, as in `sat,sun 02:00-04:00`; `daily 00:00-00:00` is always; or `never`
+        /// Update window in UTC, such as 'sat,sun 02:00-04:00', or `never`
+        ///
+        /// 'daily 00:00-00:00' is always open. `never` turns automatic rolls off.
         #[arg(long, value_name = "HOURS")]
         window: String,
-        /// Also releases that are signed for clusters of this cohort; several times for several, none where absent
+        /// Also roll releases signed for this cohort. Repeatable [default: none]
         #[arg(long)]
         cohort: Vec<String>,
     },
-    /// Whether a signed release would be rolled by itself now, with every reason; exit code 3: not now
-    Evaluate { version: String },
+    /// Check whether a signed release would be rolled automatically now
+    ///
+    /// If it would not, lists every reason and exits with status 3.
+    Evaluate {
+        /// Version of the signed release
+        version: String,
+    },
 }
 
 const POLICY: &[Column<ShownPolicy>] = columns![ShownPolicy:
-    "by itself" activation as when, "signed by" repository as signed, "approvals" approvals,
-    "URLs allowed" url_allow,
+    "automatic rolls" activation as when, "trusted repository" repository as signed, "required approvals" approvals,
+    "allowed URLs" url_allow,
 ];
 
 pub async fn run(session: &Session, Verbs::Policy(verb): Verbs) -> Done {
@@ -59,7 +71,9 @@ pub async fn run(session: &Session, Verbs::Policy(verb): Verbs) -> Done {
             let body = Evaluate { version };
             let answer: Activation = client.preview("/policies/evaluate", &body).await?;
             match format {
-                Format::Table => output::line(&format!("rolled by itself: {}", by_itself(&answer))),
+                Format::Table => {
+                    output::line(&format!("rolled automatically: {}", by_itself(&answer)))
+                }
                 Format::Name => output::line(&output::cell(&answer.decision)),
                 format => output::document(format, &answer),
             }
@@ -84,7 +98,7 @@ async fn set(session: &Session, window: &str, cohort: Vec<String>) -> Result<(),
         let releases = known.releases.into_iter();
         let signed_for: BTreeSet<String> = releases.filter_map(|release| release.cohort).collect();
         for cohort in body.cohorts.difference(&signed_for) {
-            note!("careful: no release is signed for {cohort:?} yet");
+            note!("warning: no release is signed for cohort {cohort:?} yet");
         }
     }
     client.put::<api::Done>(ACTIVATION, &body).await?;
@@ -97,7 +111,7 @@ fn when(policy: &ActivationPolicy) -> String {
 }
 
 fn signed(repository: &Option<String>) -> String {
-    let nobody = || "nobody: releases need no signature".to_owned();
+    let nobody = || "none (signatures are not required)".to_owned();
     repository.clone().unwrap_or_else(nobody)
 }
 

@@ -13,7 +13,7 @@ const COLUMNS: u16 = 100;
 const WHO_USUAL: usize = 12;
 const WHO_MAX: usize = 24;
 
-pub const PLACES: &[Column<Record>] = &[("PLACE", |record| record.place().to_string())];
+pub const PLACES: &[Column<Record>] = &[("POSITION", |record| record.place().to_string())];
 
 /// Under a heading.
 pub fn lines(records: &[Record]) -> Vec<String> {
@@ -37,7 +37,7 @@ pub fn whole(records: &[Record]) {
         .load_preset(presets::NOTHING)
         .set_content_arrangement(ContentArrangement::Dynamic)
         .set_width(COLUMNS)
-        .set_header(["PLACE", "TIME (UTC)", "ACTOR", "FACT"]);
+        .set_header(["POSITION", "TIME (UTC)", "ACTOR", "FACT"]);
     for record in records {
         let reason = record
             .reason

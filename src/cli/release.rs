@@ -25,51 +25,65 @@ use crate::plans::version;
 
 #[derive(Debug, Subcommand)]
 pub enum Verbs {
-    /// Signed releases
+    /// Manage, sign and publish releases
     #[command(subcommand)]
     Release(ReleaseVerb),
 }
 
 #[derive(Debug, Subcommand)]
 pub enum ReleaseVerb {
-    /// Take releases from this repository, and only what it has signed
+    /// Trust a release repository and accept only releases that it has signed
     Trust {
-        /// Its root.json, got on a way that you trust
+        /// The repository's `metadata/1.root.json`, obtained over a trusted channel
         root: PathBuf,
-        /// Where it lies: metadata/ and targets/ are below
+        /// URL of the repository, which contains `metadata/` and `targets/`
         #[arg(long, value_name = "URL")]
         at: String,
-        /// Which of its products runs here [aegis-server]
-        #[arg(long)]
+        /// Product in the repository that this cluster runs [default: aegis-server]
+        #[arg(long, value_name = "NAME")]
         product: Option<String>,
-        /// A copy of it on this machine, where the cluster cannot read it there: its directory, or an archive of that
+        /// Local directory or archive of the repository, if the URL is unreachable
         #[arg(long, value_name = "PATH")]
         copy: Option<PathBuf>,
     },
-    /// Carry releases in one file to a cluster that cannot read their repository
+    /// Export and import releases for a cluster that cannot reach its repository
     #[command(subcommand)]
     Archive(ArchiveVerb),
-    /// What can be rolled
+    /// List the available releases
     List,
-    /// All that is signed of one release, and whether the cluster would roll it by itself
-    Show { version: String },
-    /// Check a release's signatures and certificates, or compare it with your own build and print their SHA-256
-    Verify {
+    /// Show a signed release and whether it would be rolled automatically
+    Show {
+        /// Version of the signed release
         version: String,
-        /// The program that you built from the release's source
+    },
+    /// Verify a release's signatures and certificates, or compare it with your build
+    ///
+    /// Exits with status 3 if the release cannot be rolled or, with --rebuilt, if the binaries
+    /// differ.
+    Verify {
+        /// Version of the signed release
+        version: String,
+        /// Binary that you built from the release's source
+        ///
+        /// If it matches the release, prints its SHA-256 as a line for the `origins.rebuilt` file.
         #[arg(long, value_name = "FILE")]
         rebuilt: Option<PathBuf>,
     },
-    /// Send a program or an archive to the cluster now, to roll it later
-    Upload { version: String, file: PathBuf },
-    /// Roll it no more, here; without VERSION: show what is not rolled, and why
+    /// Upload a release to the cluster, to roll it later
+    Upload {
+        /// Version that the binary reports
+        version: String,
+        /// Binary, or an archive that contains it
+        file: PathBuf,
+    },
+    /// Block a release from being rolled, or list the quarantined releases
     Quarantine {
-        /// Or its SHA-256
+        /// Version or SHA-256 of the release. Omit it to list the quarantined releases
         version: Option<String>,
     },
-    /// Let a release that failed be rolled again
+    /// Allow a quarantined release to be rolled again
     Unquarantine {
-        /// Or its SHA-256
+        /// Version or SHA-256 of the release
         version: String,
     },
     #[command(flatten)]
@@ -78,30 +92,34 @@ pub enum ReleaseVerb {
 
 #[derive(Debug, Subcommand)]
 pub enum ArchiveVerb {
-    /// Pack all that a repository has signed, and the files of one release; needs no cluster
+    /// Write a repository's signed metadata and one release to an archive
+    ///
+    /// This command needs no daemon.
     Export {
-        /// Of the repository
+        /// Repository directory
         directory: PathBuf,
+        /// Version of the release to include
         #[arg(value_parser = version::asked)]
         version: Version,
-        /// A .tar.gz that is not there yet
+        /// The .tar.gz file to create. It must not exist
         #[arg(long, value_name = "FILE")]
         out: PathBuf,
     },
-    /// Take what is new in the trusted repository, and the newest release that can be rolled
+    /// Import the trusted repository's metadata and upload its newest usable release
     Import {
-        /// What `export` made, or the directory of the repository, or any archive of that
+        /// Archive from `release archive export`, or the repository's directory or archive
+        #[arg(value_name = "PATH")]
         copy: PathBuf,
     },
 }
 
 const RELEASES: &[Column<Release>] = columns![Release:
     "VERSION" version, "PLATFORM" platform, "SIZE" size_bytes as bytes, "RUNS ON" runs_on as names,
-    "COHORT" cohort, "NOTES" notes, "NOT FOR US" not_for_us,
+    "COHORT" cohort, "NOTES" notes, "WHY BLOCKED" not_for_us,
 ];
 
 const QUARANTINED: &[Column<Quarantined>] = columns![Quarantined:
-    "VERSION" version, "SHA-256" sha256 as Digest::short, "SINCE" since, "WHY" why,
+    "VERSION" version, "SHA-256" sha256 as Digest::short, "SINCE" since, "REASON" why,
 ];
 
 pub async fn run(session: &Session, Verbs::Release(verb): Verbs) -> Done {
@@ -121,10 +139,10 @@ pub async fn run(session: &Session, Verbs::Release(verb): Verbs) -> Done {
         } => {
             let body = trusted(root, at, product, copy).map_err(Failure::usage)?;
             let at = &body.url;
-            let question = format!("Run only what {at} has signed, on every node, from now on?");
+            let question = format!("Trust {at} and accept only its signed releases on every node?");
             confirm::agree(session, &question)?;
             client.post::<api::Done>("/roots", &body).await?;
-            note!("trusted; `aegis-updates release list` shows what it has");
+            note!("repository trusted; list its releases with `aegis-updates release list`");
         }
         ReleaseVerb::List => list(session).await?,
         ReleaseVerb::Quarantine { version: None } => {
@@ -137,12 +155,14 @@ pub async fn run(session: &Session, Verbs::Release(verb): Verbs) -> Done {
         } => {
             let path = format!("/quarantine/{version}");
             client.post::<api::Done>(&path, &Nothing {}).await?;
-            note!("{version} is not rolled any more");
+            note!("quarantined {version}");
         }
         ReleaseVerb::Unquarantine { version } => {
             let path = format!("/quarantine/{version}");
             client.delete::<api::Done>(&path).await?;
-            note!("{version} may be rolled again: `aegis-updates roll {version}`");
+            note!(
+                "removed {version} from quarantine; to roll it, run `aegis-updates roll {version}`"
+            );
         }
         ReleaseVerb::Make(verb) => {
             let made = make(verb, session.globals.reason.as_deref()).await;
@@ -164,7 +184,8 @@ async fn archive(session: &Session, verb: ArchiveVerb) -> Result<(), Failure> {
             packed.map_err(Failure::usage)?;
             let out = out.display();
             note!(
-                "{out} has {version}; at the cluster: `aegis-updates release archive import {out}`"
+                "exported {version} to {out}; import it into the cluster with \
+                 `aegis-updates release archive import {out}`"
             );
             Ok(())
         }
@@ -177,16 +198,19 @@ async fn list(session: &Session) -> Result<(), Failure> {
     output::rows(session.globals.output, &answer, list, RELEASES);
     for Upload { version, sha256 } in &answer.uploads {
         let sha256 = sha256.short();
-        note!("uploaded: {version} ({sha256}); `aegis-updates roll {version}` rolls it");
+        note!("uploaded: {version} ({sha256}); to roll it, run `aegis-updates roll {version}`");
     }
     if answer.url.is_none() {
-        note!("no release repository is trusted: `aegis-updates release trust` names one");
+        note!(
+            "no release repository is trusted; to trust one, run \
+             `aegis-updates release trust ROOT --at URL`"
+        );
     }
     if let (Some(url), Some(_)) = (&answer.url, &answer.unreachable) {
-        note!("as this cluster knows it; {url} cannot be read now");
+        note!("failed to read {url}; showing the last known releases");
     }
     if let Some(ends) = answer.expires_at.as_ref().and_then(|ends| ends.get(..10)) {
-        note!("signed until {ends}");
+        note!("the repository's signatures expire on {ends}");
     }
     if answer.window.is_some() {
         note!("{}", scheduled(answer.window.as_ref(), &answer.cohorts));
@@ -201,9 +225,11 @@ async fn upload(session: &Session, version: &str, file: PathBuf) -> Result<(), F
     let is_signed =
         |release: &api::releases::Release| release.version == version.trim_start_matches('v');
     if known.url.is_some() && !known.releases.iter().any(is_signed) {
-        note!("careful: this cluster runs signed releases only, and {version} is not signed yet");
+        note!("warning: this cluster runs only signed releases, and {version} is not signed yet");
     }
-    note!("{version} lies in the cluster until other releases take its room; to roll it:");
+    note!(
+        "uploaded {version}, which is kept until other releases need the space; to roll it, run:"
+    );
     data(&format!("aegis-updates roll {version}"));
     Ok(())
 }
@@ -215,10 +241,10 @@ fn trusted(
     copy: Option<PathBuf>,
 ) -> Result<TrustRepository, String> {
     let text = std::fs::read_to_string(&root);
-    let text = text.map_err(|error| format!("{}: {error}", root.display()))?;
+    let text = text.map_err(|error| format!("failed to read {}: {error}", root.display()))?;
     let read: Value = serde_json::from_str(&text).unwrap_or_default();
     if read["signed"]["_type"] != "root" {
-        let what = "is no root of a repository: that is metadata/1.root.json in it";
+        let what = "is not a repository root; use the repository's metadata/1.root.json";
         return Err(format!("{} {what}", root.display()));
     }
     let files = copy.map(|copy| carried::metadata(&copy)).transpose()?;
@@ -239,8 +265,8 @@ async fn import(session: &Session, copy: PathBuf) -> Result<(), Failure> {
     let newest = known.releases.first();
     let newest = newest.map_or("none", |release| release.version.as_str());
     match changed {
-        true => note!("taken; the newest release that is signed is {newest}"),
-        false => note!("nothing new is signed in this copy; the newest release is {newest}"),
+        true => note!("imported the metadata; the newest signed release is {newest}"),
+        false => note!("this copy has no new metadata; the newest signed release is {newest}"),
     }
     let can_be_rolled = |release: &&Release| {
         release.platform == platform() && release.not_for_us.is_none() && release.runs_on.is_empty()
@@ -256,7 +282,7 @@ async fn import(session: &Session, copy: PathBuf) -> Result<(), Failure> {
         .unwrap_or(newest);
     let version = &newest.version;
     sent::sent(session, copy, version).await?;
-    note!("{version} lies in the cluster now; to roll it: `aegis-updates roll {version}`");
+    note!("uploaded {version}; to roll it, run `aegis-updates roll {version}`");
     Ok(())
 }
 

@@ -21,64 +21,86 @@ use crate::scopes::RollbackPreference;
 
 #[derive(Debug, Subcommand)]
 pub enum Verbs {
-    /// Groups of nodes that are rolled on their own
+    /// Manage scopes: named groups of nodes that can be rolled separately
     #[command(subcommand)]
     Scope(ScopeVerb),
 }
 
 #[derive(Debug, Subcommand)]
 pub enum ScopeVerb {
-    /// All of them, with what runs there
+    /// List the scopes and the versions that they run
     List,
-    /// One of them, and how its newest update stands
-    Show { name: NodeName },
-    /// Say which nodes belong together; `roll VERSION --scope NAME` rolls them alone
-    Set {
+    /// Show a scope and the state of its newest update
+    Show {
+        /// Name of the scope
         name: NodeName,
-        #[arg(long, required = true, value_delimiter = ',')]
+    },
+    /// Create or replace a scope
+    ///
+    /// To update only its nodes, run `aegis-updates roll VERSION --scope NAME`.
+    Set {
+        /// Name of the scope
+        name: NodeName,
+        /// Nodes in the scope, separated by commas
+        #[arg(long, required = true, value_delimiter = ',', value_name = "NODE")]
         nodes: Vec<NodeName>,
-        /// Who must approve what is rolled there, each of them: ids of tokens with a key
-        #[arg(long, value_delimiter = ',')]
+        /// IDs of the tokens that must all approve an update of these nodes
+        ///
+        /// Separate IDs with commas. Each token must have a public key.
+        #[arg(long, value_delimiter = ',', value_name = "TOKEN")]
         approvers: Vec<String>,
-        /// Who takes back a release that fails there, or is revoked; where absent, each plan says it
-        #[arg(long)]
+        /// Rollback policy for a failed or revoked release [default: set by each plan]
+        #[arg(long, value_name = "POLICY")]
         rollback: Option<RollbackPreference>,
     },
-    /// Roll a release to its nodes; `--in-flight` says what becomes of the work that clients have under way
+    /// Roll a release to a scope's nodes
+    ///
+    /// Use --in-flight to choose what happens to client requests that are in progress.
     #[command(mut_arg("in_flight", |flag| flag.hide(false)))]
     #[command(mut_arg("nodes", |flag| flag.hide(true).conflicts_with("name")))]
     #[command(mut_arg("scope", |flag| flag.hide(true).conflicts_with("name")))]
     Cutover {
+        /// Name of the scope
         name: NodeName,
         #[command(flatten)]
         roll: Box<RollArgs>,
     },
-    /// Say yes to the update that waits there, signed with your own key
+    /// Approve a scope's pending update by signing it with your key
     Approve {
+        /// Name of the scope
         name: NodeName,
-        /// Your private key; your token has its public half
+        /// Your private key, which must match your token's public key
         #[arg(long, value_name = "FILE")]
         key: PathBuf,
     },
-    /// Take its newest update back
+    /// Roll back a scope's newest update
     Rollback {
+        /// Name of the scope
         name: NodeName,
         #[command(flatten)]
         data: DataArgs,
     },
-    /// Which hosts were cut off during its newest update, and for how long
-    Partitions { name: NodeName },
-    /// Let its nodes be like all others
-    Remove { name: NodeName },
+    /// List the hosts that were unreachable during a scope's newest update
+    ///
+    /// Also shows how long each host was unreachable.
+    Partitions {
+        /// Name of the scope
+        name: NodeName,
+    },
+    /// Delete a scope without affecting its nodes
+    Remove {
+        /// Name of the scope
+        name: NodeName,
+    },
 }
 
 const SCOPES: &[Column<Scope>] = columns![Scope:
-    "SCOPE" name, "NODES" nodes, "RUNS" versions, "NOW" transition as doing, "APPROVERS" approvers,
+    "SCOPE" name, "NODES" nodes, "VERSIONS" versions, "STATE" transition as doing, "APPROVERS" approvers,
     "ROLLBACK" rollback,
 ];
 const SCOPE: &[Column<Scope>] = columns![Scope:
-    "scope" name, "nodes" nodes, "approvers" approvers, "rollback" rollback, "runs" versions,
-    "plan" plan, "its release runs" residency as spread, "now" transition as doing,
+    "scope" name, "nodes" nodes, "approvers" approvers, "rollback" rollback, "versions" versions,
+    "plan" plan, "target release" residency as spread, "state" transition as doing,
     "failure" failure, "hard fork" partition_required,
 ];
 
@@ -113,10 +135,12 @@ pub async fn run(session: &Session, Verbs::Scope(verb): Verbs) -> Done {
             };
             let path = format!("/scopes/{name}");
             client.put::<api::Done>(&path, &body).await?;
-            note!("`aegis-updates roll VERSION --scope {name}` rolls these nodes alone");
+            note!("to update only these nodes, run `aegis-updates roll VERSION --scope {name}`");
             if !approvers.is_empty() {
                 let names = approvers.into_iter().collect::<Vec<_>>().join(" and ");
-                note!("whatever is rolled there needs the yes of {names}, and of nobody else");
+                note!(
+                    "updates of these nodes require approval from {names}; other approvals do not count"
+                );
             }
             if let Some(rollback) = rollback {
                 note!("{}", rollback.told());
@@ -126,7 +150,7 @@ pub async fn run(session: &Session, Verbs::Scope(verb): Verbs) -> Done {
             client
                 .delete::<api::Done>(&format!("/scopes/{name}"))
                 .await?;
-            note!("{name} is no scope any more; its nodes stay as they are");
+            note!("removed scope {name}; its nodes are unchanged");
         }
     }
     Ok(Exit::Reached)
@@ -157,7 +181,7 @@ async fn partitions(session: &Session, name: &NodeName) -> Result<(), Failure> {
     let path = format!("/scopes/{name}/partitions");
     let found: Partitions = session.client.get(&path).await?;
     match session.globals.output {
-        Format::Table if found.records.is_empty() => note!("no host was cut off during {id}"),
+        Format::Table if found.records.is_empty() => note!("no host was unreachable during {id}"),
         Format::Table => output::line(&records::lines(&found.records).join("\n")),
         format => output::rows(format, &found, &found.records, records::PLACES),
     }
@@ -166,19 +190,19 @@ async fn partitions(session: &Session, name: &NodeName) -> Result<(), Failure> {
 
 fn spread(residency: &Residency) -> String {
     let words = match residency {
-        Residency::LegacyOnly => "on none of its nodes",
-        Residency::Coexisting => "on some of its nodes",
-        Residency::TargetOnly => "on all its nodes",
+        Residency::LegacyOnly => "on no nodes",
+        Residency::Coexisting => "on some nodes",
+        Residency::TargetOnly => "on all nodes",
     };
     words.to_owned()
 }
 
 fn doing(transition: &Transition) -> String {
     let words = match transition {
-        Transition::Idle => "at rest",
-        Transition::AwaitingCutover => "a plan waits",
+        Transition::Idle => "idle",
+        Transition::AwaitingCutover => "plan pending",
         Transition::CuttingOver => "updating",
-        Transition::RollingBack => "going back",
+        Transition::RollingBack => "rolling back",
     };
     words.to_owned()
 }

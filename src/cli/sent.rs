@@ -51,7 +51,7 @@ async fn send(
     let read = off_runtime(move || {
         let file = File::open(&path)?;
         if file.metadata()?.len() > RELEASE_MAX {
-            let why = format!("a release has {RELEASE_MAX} bytes at most, and this has more");
+            let why = format!("the file exceeds the maximum release size of {RELEASE_MAX} bytes");
             return Err(io::Error::other(why));
         }
         let taken = signed.and_then(|signed| taken_out(&file, &signed));
@@ -66,10 +66,14 @@ async fn send(
     if taken.is_none() && carried::metadata(&file).is_ok() {
         let (shown, is_known) = (file.display(), signed.is_some());
         return Err(Failure::usage(match is_known {
-            true => format!("{shown} has no file of {version}: pack `targets` with it"),
+            true => format!(
+                "{shown} does not contain the file of release {version}; \
+                 include the repository's `targets` directory in the archive"
+            ),
             false => format!(
-                "{shown} is a release repository, and this cluster knows no {version} of it: \
-                 `aegis-updates release archive import {shown}`; `release trust` comes first"
+                "{shown} is a release repository, but the cluster has no signed release {version}; \
+                 run `aegis-updates release archive import {shown}`. If the repository is not \
+                 trusted yet, first run `aegis-updates release trust ROOT --at URL`"
             ),
         }));
     }
@@ -103,7 +107,8 @@ fn lying_in(repository: &Path, version: &str, signed: Option<Digest>) -> Result<
     let absent = || {
         let repository = repository.display();
         Failure::usage(format!(
-            "{repository} has no release {version} that this cluster knows: `aegis-updates release archive import {repository}`"
+            "{repository} contains no release {version} that is known to this cluster; \
+             run `aegis-updates release archive import {repository}`"
         ))
     };
     let digest = signed.ok_or_else(absent)?.to_string();

@@ -19,57 +19,94 @@ use crate::releases::certificate::Certificate;
 /// Works on files alone.
 #[derive(Debug, Subcommand)]
 pub enum Make {
-    /// Make a key to sign with
-    Keygen { file: PathBuf },
-    /// Make an empty repository in a directory that a web server can show
+    /// Generate a signing key pair
+    Keygen {
+        /// File to write the private key to. The public key is written to FILE.pub
+        file: PathBuf,
+    },
+    /// Create an empty release repository
+    ///
+    /// The repository is a directory of static files in the TUF format, which any web server can
+    /// serve.
     Init {
+        /// Directory to create the repository in
         directory: PathBuf,
-        /// Signs who may sign; keep it offline. Several, where several must agree
-        #[arg(long, required = true)]
+        /// Root key, which determines who may sign. Keep it offline. Repeatable
+        #[arg(long, required = true, value_name = "FILE")]
         root_key: Vec<PathBuf>,
-        /// How many of them must agree on another root
-        #[arg(long, default_value_t = 1)]
+        /// Number of root keys that must sign a new root
+        #[arg(long, default_value_t = 1, value_name = "N")]
         threshold: u64,
         #[command(flatten)]
         signing: Signing,
     },
-    /// Sign a program, or an archive with it and all that belongs to it, as a release, and put it into the repository
+    /// Sign a release and add it to a repository
     #[command(visible_alias = "sign")]
     Add(Box<add::Add>),
-    /// Copy the repository to where a web server shows it, so that no cluster ever sees half of it
-    Publish { directory: PathBuf, to: PathBuf },
-    /// Sign that this program came out when you built it from its source; prints the certificate
-    Certify(Certify),
-    /// Sign that it was built in a trusted execution environment (TEE), as you verified; prints the certificate
-    Attest(Attest),
-    /// Say that a release must not be rolled any more; why stands in --reason
-    Revoke {
+    /// Copy a repository to a web server's directory
+    ///
+    /// The files are copied in an order that never exposes a partial update to a cluster.
+    Publish {
+        /// Repository directory
         directory: PathBuf,
+        /// Directory that the web server serves
+        #[arg(value_name = "DESTINATION")]
+        to: PathBuf,
+    },
+    /// Print a signed certificate that you built a binary from a given commit
+    Certify(Certify),
+    /// Print a signed attestation that a binary was built in a TEE
+    ///
+    /// Verify the hardware evidence of the trusted execution environment (TEE) first. Add the
+    /// output to the release with the --certificate flag of `release add`.
+    Attest(Attest),
+    /// Revoke a signed release. Requires --reason
+    ///
+    /// Once the repository is published, clusters no longer roll the release, and a roll that is in
+    /// progress is rolled back.
+    Revoke {
+        /// Repository directory
+        directory: PathBuf,
+        /// Version of the release to revoke
         #[arg(value_parser = version::asked)]
         version: Version,
         #[command(flatten)]
         signing: Signing,
     },
-    /// Have another release rolled in its place; where it runs it may stay
+    /// Mark a release as superseded by another
+    ///
+    /// Clusters roll the other release instead, unless they are too old for it. Nodes can keep
+    /// running the superseded release.
     Supersede {
+        /// Repository directory
         directory: PathBuf,
+        /// Version of the superseded release
         #[arg(value_parser = version::asked)]
         version: Version,
+        /// Version of the release that replaces it
         #[arg(long, value_name = "VERSION", value_parser = version::asked)]
         by: Version,
         #[command(flatten)]
         signing: Signing,
     },
-    /// Have another key sign releases: the one before was lost or stolen
+    /// Renew the root and all signatures, or replace the release key
+    ///
+    /// Afterwards, only the keys given with --key can sign releases. Pass the current release key
+    /// to renew the root before it expires, or a new one to replace a lost or stolen key.
     Rotate {
+        /// Repository directory
         directory: PathBuf,
-        #[arg(long, required = true)]
+        /// Root key of the repository. Repeat to meet the root's threshold
+        #[arg(long, required = true, value_name = "FILE")]
         root_key: Vec<PathBuf>,
         #[command(flatten)]
         signing: Signing,
     },
-    /// Sign the repository for another while, before it ends
+    /// Renew the release signatures, but not the root, before they expire
+    ///
+    /// The root expires separately. Renew it with `release rotate`.
     Renew {
+        /// Repository directory
         directory: PathBuf,
         #[command(flatten)]
         signing: Signing,
@@ -78,41 +115,44 @@ pub enum Make {
 
 #[derive(Debug, Args)]
 pub struct Certify {
+    /// Binary that you built
     file: PathBuf,
-    /// Signs the certificate; hosts name its public half in origins.builders
-    #[arg(long)]
+    /// Builder's private key. Hosts list its public key in `origins.builders`
+    #[arg(long, value_name = "FILE")]
     key: PathBuf,
-    /// Who you are, as a URI
+    /// URI that identifies the builder
     #[arg(long, value_name = "URI")]
     builder: String,
-    /// The repository of the source
+    /// URL of the source repository
     #[arg(long, value_name = "URL")]
     source: String,
+    /// Commit that the binary was built from
     #[arg(long)]
     commit: String,
 }
 
 #[derive(Debug, Args)]
 pub struct Attest {
+    /// Binary that was built in the TEE
     file: PathBuf,
-    /// Signs the certificate; hosts name its public half in origins.tee_verifiers
-    #[arg(long)]
+    /// Verifier's private key. Hosts list its public key in `origins.tee_verifiers`
+    #[arg(long, value_name = "FILE")]
     key: PathBuf,
-    /// Who you are, as a URI
+    /// URI that identifies the verifier
     #[arg(long, value_name = "URI")]
     verifier: String,
-    /// What the machine's hardware signed and you verified; only its SHA-256 is told
+    /// Hardware evidence that you verified. Only its SHA-256 is included
     #[arg(long, value_name = "FILE")]
     evidence: PathBuf,
 }
 
 #[derive(Debug, Args)]
 pub struct Signing {
-    /// The key that signs releases
-    #[arg(long, required = true)]
+    /// Release key, which signs releases. Repeatable
+    #[arg(long, required = true, value_name = "FILE")]
     key: Vec<PathBuf>,
-    /// Without a new signature clusters stop trusting it after this
-    #[arg(long, default_value = "365d", value_name = "TIME")]
+    /// Lifetime of the signatures. Clusters reject the repository once they expire
+    #[arg(long, default_value = "365d", value_name = "DURATION")]
     lasts: Millis,
 }
 
@@ -122,7 +162,7 @@ pub async fn make(verb: Make, reason: Option<&str>) -> Result<String, String> {
         Make::Keygen { file } => {
             let public = keys::keygen(&file)?;
             Ok(format!(
-                "{} signs from now on for whoever has it: keep it safe; {} tells others what it signed",
+                "wrote the private key to {} (keep it secret) and the public key to {}",
                 file.display(),
                 public.display()
             ))
@@ -138,7 +178,10 @@ pub async fn make(verb: Make, reason: Option<&str>) -> Result<String, String> {
             let root = workshop
                 .init(&root_key, threshold, &signing.key, lasts)
                 .await?;
-            Ok(format!("made; clusters trust it by {}", root.display()))
+            Ok(format!(
+                "created the repository; its root for `release trust` is {}",
+                root.display()
+            ))
         }
         Make::Add(asked) => add::add(*asked).await,
         Make::Publish { directory, to } => publish(&directory, &to),
@@ -149,10 +192,11 @@ pub async fn make(verb: Make, reason: Option<&str>) -> Result<String, String> {
             version,
             signing,
         } => {
-            let why = reason.ok_or("say why, with --reason: operators read it")?;
+            let why =
+                reason.ok_or("`--reason` is required to revoke a release; operators see it")?;
             let (workshop, lasts) = (Workshop::new(directory), signing.lasts.as_duration());
             workshop.revoke(&version, why, &signing.key, lasts).await?;
-            Ok(format!("{version} is revoked"))
+            Ok(format!("revoked {version}"))
         }
         Make::Supersede {
             directory,
@@ -163,7 +207,7 @@ pub async fn make(verb: Make, reason: Option<&str>) -> Result<String, String> {
             let (workshop, lasts) = (Workshop::new(directory), signing.lasts.as_duration());
             let done = workshop.supersede(&version, &by, &signing.key, lasts);
             done.await?;
-            Ok(format!("{by} is rolled in place of {version}"))
+            Ok(format!("{version} is superseded by {by}"))
         }
         Make::Rotate {
             directory,
@@ -172,14 +216,17 @@ pub async fn make(verb: Make, reason: Option<&str>) -> Result<String, String> {
         } => {
             let (workshop, lasts) = (Workshop::new(directory), signing.lasts.as_duration());
             workshop.rotate(&root_key, &signing.key, lasts).await?;
-            Ok("the new key signs; the one before opens nothing any more".to_owned())
+            Ok("renewed the root; only the keys given with --key can now sign releases".to_owned())
         }
         Make::Renew { directory, signing } => {
             let workshop = Workshop::new(directory);
             workshop
                 .renew(&signing.key, signing.lasts.as_duration())
                 .await?;
-            Ok(format!("signed for another {}", signing.lasts))
+            Ok(format!(
+                "renewed the release signatures for {}; the root was not renewed",
+                signing.lasts
+            ))
         }
     }
 }

@@ -22,27 +22,32 @@ const PAUSE: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Subcommand)]
 pub enum Verbs {
-    /// Snapshots of the cluster's records
+    /// Take and inspect snapshots of the cluster state
     #[command(subcommand)]
     Snapshot(SnapshotVerb),
 }
 
 #[derive(Debug, Subcommand)]
 pub enum SnapshotVerb {
-    /// Have the members agree on what the records are now, and forget old plans; writes wait for a moment
+    /// Take a state snapshot to verify that the members agree on the cluster state
+    ///
+    /// Also prunes old finished plans. Changes to the cluster state are blocked briefly.
     Propose {
-        /// Which epoch ends with it; the next where absent
+        /// Snapshot epoch that this snapshot ends [default: the next one]
         #[arg(long)]
         epoch: Option<u64>,
-        /// Every node's database makes a backup of its own first
+        /// Take a database backup on every node first
         #[arg(long)]
         databases: bool,
     },
-    /// All that were taken or given up, newest first
+    /// List state snapshots, including aborted ones, newest first
     List,
-    /// Give up one that waits or is being taken
-    Abort { snapshot: SnapshotId },
-    /// The last one, how many wait, and whether writes wait now
+    /// Abort a state snapshot that is waiting or in progress
+    Abort {
+        /// ID of the state snapshot
+        snapshot: SnapshotId,
+    },
+    /// Show the last snapshot epoch, pending snapshots and whether writes are blocked
     Status,
 }
 
@@ -52,11 +57,11 @@ const SNAPSHOTS: &[Column<Snapshot>] = &[
     ("STATUS", |one| output::cell(&one.status)),
     ("PROPOSED", |one| output::cell(&one.proposed_at)),
     ("BY", |one| who(&one.proposer).to_owned()),
-    ("RECORDS", found),
+    ("CLUSTER STATE", found),
 ];
 const SNAPSHOT: &[Column<Snapshot>] = columns![Snapshot:
-    "snapshot" id, "epoch" epoch, "status" status, "same records" members, "other records" differ,
-    "not heard yet" missing, "digest" digest, "journal" chain, "backups" backups as backups,
+    "snapshot" id, "epoch" epoch, "status" status, "state matches" members, "state differs" differ,
+    "no response yet" missing, "digest" digest, "journal chain" chain, "database backups" backups as backups,
     "detail" detail,
 ];
 
@@ -76,7 +81,8 @@ pub async fn run(session: &Session, Verbs::Snapshot(verb): Verbs) -> Done {
             output::fields(format, &taken, &taken, SNAPSHOT);
             if taken.status.is_open() {
                 note!(
-                    "the time is up; it goes on: `aegis-updates snapshot abort {}` ends it",
+                    "timed out, but the state snapshot is still in progress; to abort it, run \
+                     `aegis-updates snapshot abort {}`",
                     taken.id
                 );
                 return Ok(Exit::StillRunning);
@@ -94,8 +100,8 @@ pub async fn run(session: &Session, Verbs::Snapshot(verb): Verbs) -> Done {
             let path = format!("/snapshots/{snapshot}");
             let api::Done { changed } = client.delete(&path).await?;
             match changed {
-                true => note!("{snapshot} is given up"),
-                false => note!("{snapshot} had ended already"),
+                true => note!("aborted state snapshot {snapshot}"),
+                false => note!("state snapshot {snapshot} has already ended"),
             }
         }
         SnapshotVerb::Status => {
@@ -115,9 +121,9 @@ pub async fn run(session: &Session, Verbs::Snapshot(verb): Verbs) -> Done {
 /// A line for each thing that is to be said of it.
 fn found(snapshot: &Snapshot) -> String {
     let groups = [
-        ("the same on", &snapshot.members),
-        ("OTHERS on", &snapshot.differ),
-        ("not heard:", &snapshot.missing),
+        ("matches on", &snapshot.members),
+        ("DIFFERS on", &snapshot.differ),
+        ("no response from", &snapshot.missing),
     ];
     let groups = groups.into_iter().filter(|(_, nodes)| !nodes.is_empty());
     let lines = groups.map(|(what, nodes)| {
@@ -141,12 +147,12 @@ pub(super) async fn take(session: &Session, body: ProposeSnapshot) -> Result<Sna
     let proposed = answer.snapshot;
     if proposed.status == SnapshotStatus::Waiting {
         let first = if body.databases {
-            "each database has made its backup, and "
+            "every database backup has finished and "
         } else {
             ""
         };
         note!(
-            "{} waits until {first}no node is out of service",
+            "state snapshot {} is waiting until {first}no node is out of service",
             proposed.id
         );
     }
@@ -163,7 +169,9 @@ async fn ended(session: &Session, mut snapshot: Snapshot) -> Result<Snapshot, Fa
         let answer: Snapshots = session.client.get("/snapshots").await?;
         let mut known = answer.snapshots.into_iter();
         let found = known.find(|known| known.id == snapshot.id);
-        snapshot = found.ok_or_else(|| Failure::usage(format!("{} is forgotten", snapshot.id)))?;
+        snapshot = found.ok_or_else(|| {
+            Failure::usage(format!("state snapshot {} no longer exists", snapshot.id))
+        })?;
     }
     Ok(snapshot)
 }

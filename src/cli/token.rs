@@ -19,46 +19,56 @@ use crate::base::duration::Millis;
 
 #[derive(Debug, Subcommand)]
 pub enum Verbs {
-    /// Access tokens
+    /// Manage API tokens
     #[command(subcommand)]
     Token(TokenVerb),
 }
 
 #[derive(Debug, Subcommand)]
 pub enum TokenVerb {
-    /// Make a token; its secret is printed once
+    /// Create a token and print its secret once
     Create {
-        /// viewer, operator, approver, admin or node
+        /// Role of the token: viewer, operator, approver or admin
+        ///
+        /// A viewer has read-only access. An operator can also roll releases, and therefore run
+        /// code on the hosts. An approver can read and approve plans. An admin can do all of this,
+        /// and manage members, settings and tokens.
         #[arg(long)]
         role: Role,
-        /// How long it is good, as in 30d; 90d where absent
-        #[arg(long)]
+        /// Lifetime of the token, such as 30d [default: 90d]
+        #[arg(long, value_name = "DURATION")]
         ttl: Option<Millis>,
-        /// A name for it; random where absent
+        /// Name of the token, which the journal records [default: random]
         #[arg(long)]
         id: Option<String>,
-        /// Its holder's public key, with which approvals are signed: the FILE.pub of `release keygen FILE`
+        /// Holder's public key from `release keygen`. Required to approve plans
         #[arg(long, value_name = "FILE.pub")]
         key: Option<PathBuf>,
     },
-    /// Tokens and what each may do; never their secrets
+    /// List the tokens and their roles, without their secrets
     List,
-    /// Give a token a new secret, printed once; the old one ends at once, and all else stays
+    /// Replace a token's secret and print the new one once
+    ///
+    /// The old secret stops working immediately. The token keeps its ID, role and key.
     Rotate {
+        /// ID of the token
         id: String,
-        /// How long it is good from now on, as in 30d; 90d where absent
-        #[arg(long)]
+        /// New lifetime of the token from now, such as 30d [default: 90d]
+        #[arg(long, value_name = "DURATION")]
         ttl: Option<Millis>,
     },
-    /// End a token at once
-    Revoke { id: String },
-    /// Who the cluster takes you for
+    /// Revoke a token immediately
+    Revoke {
+        /// ID of the token
+        id: String,
+    },
+    /// Show the identity and role that you are authenticated with
     Whoami,
 }
 
 const TOKENS: &[Column<Token>] = columns![Token:
     "TOKEN" id, "GRANTS" grants, "ROLE" role, "VALID" valid, "EXPIRES" expires_at,
-    "REVOKED" revoked, "SIGNS" signs,
+    "REVOKED" revoked, "HAS KEY" signs,
 ];
 const MADE: &[Column<TokenMade>] = columns![TokenMade:
     "id" id,
@@ -89,7 +99,8 @@ pub async fn run(session: &Session, Verbs::Token(verb): Verbs) -> Done {
         }
         TokenVerb::Rotate { id, ttl } => {
             let Tokens { tokens, .. } = client.get("/tokens").await?;
-            let question = format!("Whoever uses {id} needs the new secret at once. Go on?");
+            let question =
+                format!("Rotate token {id}? Its current secret stops working immediately.");
             // Of one that there is not, the cluster says so.
             if tokens.iter().any(|token| token.id == id) {
                 confirm::agree(session, &question)?;
@@ -101,7 +112,7 @@ pub async fn run(session: &Session, Verbs::Token(verb): Verbs) -> Done {
         TokenVerb::Revoke { id } => {
             confirm::agree(session, &format!("Revoke token {id}?"))?;
             client.delete::<api::Done>(&format!("/tokens/{id}")).await?;
-            note!("token {id} opens nothing any more");
+            note!("revoked token {id}");
         }
         TokenVerb::Whoami => {
             let answer: Whoami = client.ask("/whoami").await?;
@@ -116,7 +127,8 @@ fn public_key(path: &Path) -> Result<Base64, Failure> {
     let key = key.map_err(|error| {
         let path = path.display();
         Failure::usage(format!(
-            "{path} holds no public key ({error}): `aegis-updates release keygen FILE` makes one in FILE.pub"
+            "failed to read a public key from {path}: {error}; \
+             `aegis-updates release keygen FILE` writes one to FILE.pub"
         ))
     })?;
     Ok(key.to_vec().into())
@@ -132,11 +144,14 @@ pub fn print_secret(session: &Session, made: &TokenMade) {
     match &made.secret {
         Some(secret) => {
             let until = output::cell(&made.expires_at);
-            note!("token {id} until {until}; this is shown once:");
+            note!("token {id} expires at {until}; its secret is shown only once:");
             output::line(secret);
         }
         None => {
-            note!("token {id} was made by an earlier request with this key; its secret is not kept")
+            note!(
+                "token {id} was created by an earlier request with this idempotency key; \
+                 its secret cannot be shown again"
+            )
         }
     }
 }

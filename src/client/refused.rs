@@ -61,7 +61,7 @@ pub async fn refused(response: Response) -> Refused {
     // Something between here and the member may have answered in its own words.
     let body = response.json().await.unwrap_or_else(|_| Problem {
         success: false,
-        error: format!("the answer was {status}"),
+        error: format!("unexpected response: HTTP {status}"),
         code: "unknown_answer".to_owned(),
         details: json!({}),
         remedy: String::new(),

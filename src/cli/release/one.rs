@@ -15,9 +15,9 @@ use crate::releases::provenance::Provenance;
 const RELEASE: &[Column<Release>] = columns![Release:
     "version" version, "platform" platform, "size" size_bytes as bytes, "sha256" sha256, "notes" notes,
     "built from" provenance as source, "certified by" builders as names, "upgrades from" upgrades_from,
-    "copies the data" back_up_data, "irreversible" irreversible, "hard fork" hard_fork,
+    "backs up data" back_up_data, "irreversible" irreversible, "hard fork" hard_fork,
     "runs on" runs_on as names,
-    "can be rolled" not_for_us as can, "rolls by itself" activation as by_itself,
+    "can be rolled" not_for_us as can, "rolled automatically" activation as by_itself,
 ];
 
 pub async fn show(session: &Session, version: &str) -> Done {
@@ -38,8 +38,8 @@ pub async fn verify(session: &Session, version: &str, rebuilt: Option<&Path>) ->
             let own = digest(file).map_err(Failure::usage)?;
             (own != *sha256).then(|| {
                 format!(
-                    "{} is not what was signed as {version}\n  signed  {sha256}\n  yours   {own}\n  \
-                     help: `aegis-updates release show {version}` says from what it was built",
+                    "{} does not match the signed release {version}\n  signed  {sha256}\n  yours   {own}\n  \
+                     help: to see the release's source and build inputs, run `aegis-updates release show {version}`",
                     file.display()
                 )
             })
@@ -51,10 +51,10 @@ pub async fn verify(session: &Session, version: &str, rebuilt: Option<&Path>) ->
     }
     match rebuilt {
         Some(file) => note!(
-            "{} is the very program that was signed as {version}",
+            "{} is identical to the signed binary of {version}",
             file.display()
         ),
-        None => note!("{version} is signed, and can be rolled"),
+        None => note!("{version} is signed and can be rolled"),
     }
     if rebuilt.is_some() {
         data(&format!("{sha256}  {version}"));
@@ -66,7 +66,7 @@ async fn signed(session: &Session, version: &str) -> Result<Release, Failure> {
     let known: Releases = session.client.get("/releases").await?;
     known.find(version).ok_or_else(|| {
         Failure::usage(format!(
-            "{version} is no signed release: `aegis-updates release list` shows them"
+            "{version} is not a signed release; list the signed releases with `aegis-updates release list`"
         ))
     })
 }
@@ -79,7 +79,7 @@ fn source(provenance: &Option<Provenance>) -> String {
         inputs,
     }) = provenance
     else {
-        return "not said".to_owned();
+        return "not specified".to_owned();
     };
     let inputs = inputs
         .iter()

@@ -27,51 +27,72 @@ const MAGIC: [u8; 4] = *b"\x7fELF";
 
 #[derive(Debug, Args)]
 pub struct Add {
+    /// Repository directory
     directory: PathBuf,
+    /// Binary to sign, or an archive that contains it and the files that it needs
     file: PathBuf,
-    /// The version that the program says of itself
+    /// Version that the binary reports
     #[arg(long, value_parser = version::asked)]
     version: Version,
-    #[arg(long, default_value = "aegis-server")]
+    /// Product that the release belongs to
+    #[arg(long, default_value = "aegis-server", value_name = "NAME")]
     product: String,
-    /// Machine and system, as in aarch64-linux; this host's where absent
+    /// Architecture and OS, such as aarch64-linux [default: this host's]
     #[arg(long)]
     platform: Option<String>,
-    /// Of several programs in an archive the database, as in bin/aegis-server; where absent, the one that is called like
-    /// the product
+    /// Database binary in an archive with several [default: named like the product]
+    ///
+    /// Give its path inside the archive, such as `bin/aegis-server`.
     #[arg(long, value_name = "PATH")]
     program: Option<PathBuf>,
-    /// The repository of its source; builders' certificates then count only for --commit
+    /// URL of the source repository. Build certificates must then name --commit
     #[arg(long, value_name = "URL", requires = "commit")]
     source: Option<String>,
-    /// From which it was built
+    /// Commit that the release was built from
     #[arg(long, requires = "source")]
     commit: Option<String>,
-    /// A build recipe, a toolchain's description or a lock file, whose SHA-256 is signed with it; once for each
+    /// Build input whose SHA-256 is signed with the release. Repeatable
+    ///
+    /// For example, a build recipe, a toolchain file or a lock file.
     #[arg(long, value_name = "FILE", requires = "source")]
     input: Vec<PathBuf>,
-    /// What operators should know of it
-    #[arg(long)]
+    /// Notes for operators
+    #[arg(long, value_name = "TEXT")]
     notes: Option<String>,
-    /// The oldest version in whose place it can be put; older clusters are told to roll that one first
+    /// Require older clusters to roll this version first
     #[arg(long, value_name = "VERSION", value_parser = version::asked)]
     upgrades_from: Option<Version>,
-    /// It changes the form of the data: each node's are copied before, and go back with the program
+    /// Mark the release as changing the data format
+    ///
+    /// Each host copies its data directory before the update, and a rollback restores the copy
+    /// together with the previous binary.
     #[arg(long)]
     back_up_data: bool,
-    /// It changes the data for good, and they are not copied: once the first node restarts, nothing goes back
+    /// Mark the release as impossible to roll back
+    ///
+    /// The release changes the data permanently, and no data is copied. Rollbacks are refused after
+    /// the first node restarts.
     #[arg(long, conflicts_with = "back_up_data")]
     irreversible: bool,
-    /// It must never run beside an older version: all nodes stop before the first one starts it
+    /// Mark the release as unable to run beside an older version
+    ///
+    /// All nodes stop before any node starts the release, which causes downtime.
     #[arg(long)]
     hard_fork: bool,
-    /// Only clusters of this cohort roll it by themselves, until it is added again without
+    /// Limit automatic rolls to clusters in this cohort
+    ///
+    /// Add the release again without this flag to open it to all clusters. A manual roll ignores
+    /// the cohort.
     #[arg(long)]
     cohort: Option<String>,
-    /// Advice for clusters that roll it by themselves: not before this time, in UTC, as in 2026-12-24T02:00
+    /// Earliest time for automatic rolls, such as 2026-12-24T02:00 (UTC)
+    ///
+    /// A manual roll ignores this time.
     #[arg(long, value_name = "TIME", value_parser = ahead)]
     not_before: Option<String>,
-    /// Of somebody who built it too, or verified where; once for each
+    /// Certificate from `release certify` or `release attest`. Repeatable
+    ///
+    /// Pass all certificates in one command, because adding a release again replaces them.
     #[arg(long, value_name = "FILE")]
     certificate: Vec<PathBuf>,
     #[command(flatten)]
@@ -82,20 +103,20 @@ pub struct Add {
 fn ahead(text: &str) -> Result<String, String> {
     match text.parse() {
         Ok(moment @ Moment::At(_)) => Ok(moment.to_string()),
-        _ => Err("write a time in UTC, as in 2026-12-24T02:00".to_owned()),
+        _ => Err("expected a time in UTC, such as 2026-12-24T02:00".to_owned()),
     }
 }
 
 /// Whatever lies in a repository is published: a key, or a page of text, never should be.
 pub fn is_program(file: &Path) -> Result<(), String> {
-    let unread = |error| format!("{}: {error}", file.display());
+    let unread = |error| format!("failed to read {}: {error}", file.display());
     let opened = File::open(file).map_err(unread)?;
     let mut start = [0; MAGIC.len()];
     let read = opened.read_at(&mut start, 0).map_err(unread)?;
     match start[..read] == MAGIC || archive::is_one(&opened) {
         true => Ok(()),
         false => Err(format!(
-            "{} is no program (ELF), and hosts run nothing else",
+            "{} is neither an ELF binary nor a supported archive, so hosts cannot run it",
             file.display()
         )),
     }
@@ -147,9 +168,9 @@ pub async fn add(asked: Add) -> Result<String, String> {
     let Manifest {
         product, version, ..
     } = manifest;
-    let name = name.map(|name| format!("; its program is {}", name.display()));
+    let name = name.map(|name| format!(" (binary: {})", name.display()));
     Ok(format!(
-        "{product} {version} is signed{}",
+        "signed {product} {version}{}",
         name.unwrap_or_default()
     ))
 }
@@ -161,7 +182,7 @@ fn certificate(path: &Path) -> Result<Certificate, String> {
         let envelope = whole.get("dsseEnvelope").unwrap_or(&whole);
         Ok(serde_json::from_value(envelope.clone())?)
     };
-    read().map_err(|why| format!("{} is no certificate: {why}", path.display()))
+    read().map_err(|why| format!("failed to read certificate {}: {why}", path.display()))
 }
 
 /// `program`: its digest, where it lies in an archive.
@@ -174,7 +195,7 @@ fn provenance(asked: &Add, program: Option<Digest>) -> Result<Option<Provenance>
         let name = path.file_name().unwrap_or_default().display();
         if inputs.insert(name.to_string(), digest(path)?).is_some() {
             return Err(format!(
-                "two inputs are called {name}: give one another name"
+                "two `--input` files are named {name}; rename one of them"
             ));
         }
     }
@@ -198,9 +219,9 @@ fn program_in(file: &Path, called: &Path) -> Result<Option<(PathBuf, Digest)>, S
     archive::chosen(&opened, called)
         .map(Some)
         .map_err(|why| match why {
-            Unclear::Several { .. } => {
-                unread(format!("{why}: say which is the database, with --program"))
-            }
+            Unclear::Several { .. } => unread(format!(
+                "{why}; select the database binary with `--program PATH`"
+            )),
             _ => unread(why.to_string()),
         })
 }
