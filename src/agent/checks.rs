@@ -43,12 +43,12 @@ impl Check {
         let asks = self.prometheus.is_some();
         let bounded = self.most.is_some() || self.least.is_some();
         match (asks, self.command.is_empty()) {
-            (true, false) => Some("has both `prometheus` and `command`: make two checks of it"),
+            (true, false) => Some("has both `prometheus` and `command`; split it into two checks"),
             (false, true) => Some("needs `prometheus` or `command`"),
             (true, true) if self.query.is_none() => Some("needs a `query`"),
             (true, true) if !bounded => Some("needs `most` or `least`"),
             (false, false) if bounded || self.query.is_some() => {
-                Some("has a `query` or bound, which only `prometheus` knows")
+                Some("sets `query`, `most` or `least`, which require `prometheus`")
             }
             _ => None,
         }
@@ -79,12 +79,12 @@ impl Check {
             format!(" ({of})")
         };
         match (self.most, self.least) {
-            _ if value.is_nan() => Err(Objection::Unknown(format!("no number{of}"))),
+            _ if value.is_nan() => Err(Objection::Unknown(format!("the result is NaN{of}"))),
             (Some(most), _) if *value > most => Err(Objection::Failed(format!(
-                "{value}{of}, and {most} is the most"
+                "{value}{of} is above the maximum of {most}"
             ))),
             (_, Some(least)) if *value < least => Err(Objection::Failed(format!(
-                "{value}{of}, and {least} is the least"
+                "{value}{of} is below the minimum of {least}"
             ))),
             _ => Ok(()),
         }
@@ -103,7 +103,7 @@ async fn answered(server: &str, query: &str, within: Duration) -> Result<Value, 
     let body: Value = answer
         .json()
         .await
-        .map_err(|_| format!("it answered {status}, and not as Prometheus does"))?;
+        .map_err(|_| format!("not a Prometheus response (HTTP status {status})"))?;
     match body["error"].as_str() {
         Some(error) => Err(error.to_owned()),
         None => Ok(body),
@@ -124,12 +124,12 @@ fn values(answer: &Value) -> Result<Vec<(String, f64)>, String> {
             rows.map(|row| Some((labels(&row["metric"]), number(&row["value"])?)))
                 .collect()
         }
-        _ => return Err("the query gives no numbers of one moment".to_owned()),
+        _ => return Err("the query must return a scalar or an instant vector".to_owned()),
     };
     match values {
-        Some(values) if values.is_empty() => Err("the query finds nothing".to_owned()),
+        Some(values) if values.is_empty() => Err("the query returned no data".to_owned()),
         Some(values) => Ok(values),
-        None => Err("a value is no number".to_owned()),
+        None => Err("the query returned a value that is not a number".to_owned()),
     }
 }
 
@@ -164,9 +164,9 @@ mod tests {
         assert_eq!(judged(&check, &vector(&[row("0"), row("0.5")])), Ok(()));
         let failed = |text: &str| Err(Objection::Failed(text.to_owned()));
         let high = judged(&check, &vector(&[row("0"), row("0.7")]));
-        assert_eq!(high, failed("0.7 (job=db), and 0.5 is the most"));
+        assert_eq!(high, failed("0.7 (job=db) is above the maximum of 0.5"));
         let low = json!({ "resultType": "scalar", "result": [1.0, "-1"] });
-        assert_eq!(judged(&check, &low), failed("-1, and 0 is the least"));
+        assert_eq!(judged(&check, &low), failed("-1 is below the minimum of 0"));
         for unknown in [
             vector(&[]),
             vector(&[row("NaN")]),

@@ -37,9 +37,9 @@ pub struct Data {
 pub enum Trouble {
     #[error(transparent)]
     Files(#[from] Error),
-    #[error("the data were not copied: {0}")]
+    #[error("failed to copy the data directory: {0}")]
     Copy(String),
-    #[error("copying the data did not end within {0:?}")]
+    #[error("copying the data directory timed out after {0:?}")]
     TookTooLong(Duration),
 }
 
@@ -197,7 +197,7 @@ fn size(directory: &Path) -> Result<u64, Error> {
         if is_ours(&entry) {
             continue;
         }
-        let of = fs::symlink_metadata(&entry).map_err(at("look at", &entry))?;
+        let of = fs::symlink_metadata(&entry).map_err(at("stat", &entry))?;
         sum = sum.saturating_add(of.blocks().saturating_mul(512));
         if of.is_dir() {
             sum = sum.saturating_add(size(&entry)?);

@@ -183,7 +183,7 @@ impl Driver {
                 if let Some(why) = &probe.unseen {
                     // Said once. Nothing may be done on it, so the machine does not hear of it.
                     if known.is_none_or(|known| known.unseen != probe.unseen) {
-                        tracing::warn!(why, "the database's process cannot be looked at");
+                        tracing::warn!(why, "failed to inspect the database process");
                     }
                     return Ok(());
                 }
@@ -269,7 +269,7 @@ impl Driver {
         tokio::spawn(async move {
             let probe = timeout(PROBE_MAX, effects.probe(drained, patience)).await;
             if probe.is_err() {
-                tracing::warn!("a look at the database did not end");
+                tracing::warn!("database probe timed out");
             }
             // The loop has ended when nobody listens.
             let _ = news.send(News::Probed(probe.ok()));
@@ -309,7 +309,7 @@ impl Driver {
         let effects = self.effects.clone();
         tokio::spawn(async move {
             if let Err(error) = effects.drain_again().await {
-                tracing::debug!(%error, "the drain was not renewed");
+                tracing::debug!(%error, "failed to renew the drain");
             }
         });
     }
@@ -324,7 +324,7 @@ impl Driver {
                 // It shows in what is applied, or its lease ends unused.
                 Ok(()) | Err(WriteError::OutcomeUnknown) => return,
             };
-            tracing::info!(reason, "a permit was not granted");
+            tracing::info!(reason, "permit not granted");
             let _ = news.send(News::Input(Input::PermitRefused { permit, reason }));
         });
     }
@@ -358,9 +358,9 @@ impl Driver {
 
 fn tell_outcome(id: u64, act: &str, result: &Result<Gave, Failure>) {
     match result {
-        Ok(_) => tracing::info!(id, act, "done"),
+        Ok(_) => tracing::info!(id, act, "action completed"),
         Err(failure) => {
-            tracing::warn!(id, act, kind = ?failure.kind, detail = failure.detail, "not done");
+            tracing::warn!(id, act, kind = ?failure.kind, detail = failure.detail, "action failed");
         }
     }
 }
@@ -392,7 +392,7 @@ async fn report(
         let sequence = observation.sequence;
         match link.observe(observation).await {
             Err(WriteError::Refused(refusal)) => {
-                tracing::warn!(sequence, %refusal, "a report was refused");
+                tracing::warn!(sequence, %refusal, "the cluster rejected a report from this host");
                 let _ = news.send(News::Input(Input::ReportRefused { sequence }));
             }
             Ok(()) | Err(WriteError::NotWritten(_) | WriteError::OutcomeUnknown) => {}
@@ -415,7 +415,7 @@ async fn tend(effects: Arc<dyn HostEffects>, news: mpsc::UnboundedSender<News>) 
             Err(error) => {
                 let text = error.to_string();
                 if problem.as_ref() != Some(&text) {
-                    tracing::error!(%error, "nobody would start the database again");
+                    tracing::error!(%error, "process manager unavailable; the database will not be restarted if it exits");
                 }
                 problem = Some(text);
             }

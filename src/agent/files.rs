@@ -11,9 +11,9 @@ use aegis_updates_raft::fail_point::fail_point;
 
 /// Input or output failed; the text does not repeat the source.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot {doing} {}", .path.display())]
+#[error("failed to {doing} {}", .path.display())]
 pub struct Error {
-    /// What was tried, as in "cannot rename".
+    /// What was tried, as in "failed to rename".
     pub doing: &'static str,
     pub path: PathBuf,
     pub source: io::Error,
@@ -183,7 +183,7 @@ mod tests {
         let error = write_durably(missing, b"", 0o600).unwrap_err();
         assert_eq!(
             error.to_string(),
-            "cannot create /nonexistent/.file.writing"
+            "failed to create /nonexistent/.file.writing"
         );
         assert!(error.is_not_found());
         assert!(!error.is_disk_full());

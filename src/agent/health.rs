@@ -13,9 +13,9 @@ use crate::plans::version;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// It is not what was put there.
-    #[error("the database is healthy and says version {found}, the plan says {expected}")]
+    #[error("the database is healthy but reports version {found}; the plan expects {expected}")]
     WrongVersion { expected: String, found: String },
-    #[error("the database was not healthy within {deadline:?}; the last look: {}", .last.detail)]
+    #[error("the database did not become healthy within {deadline:?}; last probe: {}", .last.detail)]
     NotHealthy {
         last: HealthSample,
         deadline: Duration,
@@ -43,7 +43,7 @@ async fn wait(
     let (mut right, mut wrong) = (0, 0);
     loop {
         let looked = tokio::time::timeout_at(end, look()).await;
-        let sample = looked.unwrap_or_else(|_| HealthSample::sick("it did not answer in time"));
+        let sample = looked.unwrap_or_else(|_| HealthSample::sick("the health check timed out"));
         match judge(&sample, expected_version) {
             Verdict::Right => (right, wrong) = (right + 1, 0),
             Verdict::Wrong(_) => (right, wrong) = (0, wrong + 1),

@@ -27,7 +27,7 @@ pub enum Error {
     #[error("{0}: {cause}", cause = .0.source)]
     Io(files::Error),
     #[error(
-        "{} is the ledger of node {owner}: give this node a data directory of its own",
+        "the ledger {} belongs to node {owner}; give this node its own data directory",
         .path.display()
     )]
     Foreign { path: PathBuf, owner: NodeName },

@@ -56,7 +56,7 @@ pub trait Link: Send + Sync + 'static {
         _digest: Digest,
         _offset: u64,
     ) -> BoxFuture<'_, Result<Piece, String>> {
-        Box::pin(async { Err("nobody shares here".to_owned()) })
+        Box::pin(async { Err("fetching from other members is not available".to_owned()) })
     }
 
     /// How long ago this host last knew that the group could commit.

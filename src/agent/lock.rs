@@ -26,7 +26,7 @@ pub enum Error {
     #[error(transparent)]
     Io(files::Error),
     #[error(
-        "{} is held: another daemon, or a program that one started, still acts on this host",
+        "{} is locked: another daemon, or a process that it started, is still running on this host",
         .path.display()
     )]
     Held { path: PathBuf },
@@ -47,7 +47,7 @@ impl ExecutorLock {
             .create(true)
             .truncate(false)
             .open(path)
-            .map_err(at("open the lock", path))
+            .map_err(at("open the lock file", path))
             .map_err(Error::Io)?;
         match file.try_lock() {
             Ok(()) => Ok(Self {
@@ -57,7 +57,7 @@ impl ExecutorLock {
             Err(TryLockError::WouldBlock) => Err(Error::Held {
                 path: path.to_owned(),
             }),
-            Err(TryLockError::Error(error)) => Err(Error::Io(at("take the lock", path)(error))),
+            Err(TryLockError::Error(error)) => Err(Error::Io(at("lock", path)(error))),
         }
     }
 
@@ -130,7 +130,8 @@ fn end_acting(lock: &Path) -> Result<(), files::Error> {
         return Ok(());
     };
     if proc::start_ticks(acting.leader) == Some(acting.start_ticks) {
-        session::end_group(acting.leader).map_err(at("end the process group noted in", &note))?;
+        session::end_group(acting.leader)
+            .map_err(at("kill the process group recorded in", &note))?;
     }
     files::remove_durably(&note)
 }

@@ -28,8 +28,9 @@ pub enum Error {
     #[error("{0}: {cause}", cause = .0.source)]
     Io(files::Error),
     #[error(
-        "this database belongs to cluster {owner}, and the data directory to cluster {asked}: is `node.data_dir` that of \
-         another host or cluster? Nothing was changed. Only where cluster {owner} is gone for good: rm {}",
+        "cluster {owner} manages this database, but the daemon's data directory belongs to cluster {asked}; \
+         nothing was changed. Check that `node.data_dir` is not from another host or cluster. Only if cluster \
+         {owner} is permanently gone, run `rm {}`",
         .marker.display()
     )]
     Foreign {
@@ -39,7 +40,7 @@ pub enum Error {
         asked: String,
     },
     #[error(
-        "{} cannot be read as an owner's marker: see who wrote it, then remove it",
+        "{} is not a valid ownership marker; find out what wrote it, then remove it",
         .marker.display()
     )]
     Damaged { marker: PathBuf },

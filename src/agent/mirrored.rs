@@ -49,7 +49,7 @@ impl Mirrored {
                 return Err(damage);
             }
             let whole = read(mirror).ok().flatten().ok_or(damage)?;
-            tracing::warn!(path = %first.display(), "it is not whole; its mirror is read instead");
+            tracing::warn!(path = %first.display(), "file is damaged; reading its mirror instead");
             Ok(Some(whole))
         })
     }
@@ -95,7 +95,7 @@ fn verify_checksum(bytes: &[u8]) -> io::Result<()> {
     let fits = |(sum, fields): (&str, &str)| Digest::of(fields.as_bytes()).to_string() == sum;
     match text.strip_prefix(SUM) {
         Some(rest) if !rest.split_once(SUM_END).is_some_and(fits) => {
-            Err(io::Error::other("its checksum does not match"))
+            Err(io::Error::other("checksum mismatch"))
         }
         _ => Ok(()),
     }

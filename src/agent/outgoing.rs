@@ -56,9 +56,9 @@ impl Named {
     ) -> Result<Self, String> {
         let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
         let certificates =
-            certificates.map_err(|error| format!("it holds no certificate: {error}"))?;
+            certificates.map_err(|error| format!("failed to parse a PEM certificate: {error}"))?;
         if certificates.is_empty() {
-            return Err("it holds no certificate".to_owned());
+            return Err("no PEM certificate found".to_owned());
         }
         let mut roots = RootCertStore::empty();
         let all = certificates.iter().cloned().chain(authorities);

@@ -24,7 +24,7 @@ pub enum Error {
     #[error("{program} {why}")]
     NotRun { program: String, why: String },
     /// It ran to its end, and did not end with 0.
-    #[error("{program} ended with {status}{said}")]
+    #[error("{program} failed ({status}){said}")]
     Refused {
         program: String,
         status: String,
@@ -82,7 +82,7 @@ async fn run_with(
     own_session(&mut command, ResourceLimits::default(), None);
     let mut child = spawn(&mut command)
         .await
-        .map_err(|error| failed(format!("cannot be run: {error}")))?;
+        .map_err(|error| failed(format!("failed to start: {error}")))?;
     let leader = child.id();
     if let Some(lock) = lock
         && let Err(error) = lock.note_acting(leader).await
@@ -102,7 +102,7 @@ async fn run_with(
         Err(_) => {
             // What it started must not go on either.
             let _ = leader.map(end_group);
-            return Err(failed(format!("did not end within {within:?}")));
+            return Err(failed(format!("timed out after {within:?}")));
         }
     };
     match status.success() {
@@ -143,7 +143,7 @@ mod tests {
         assert_eq!(ran(reads, long).await, Ok(()));
         let refused = ran("echo no; echo 'too slow' >&2; exit 3", long).await;
         let refused = refused.unwrap_err().to_string();
-        assert_eq!(refused, "/bin/sh ended with exit status: 3: too slow");
+        assert_eq!(refused, "/bin/sh failed (exit status: 3): too slow");
         assert_eq!(
             ran("sleep 60 &", long).await,
             Ok(()),

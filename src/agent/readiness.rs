@@ -56,8 +56,8 @@ impl Switch {
         let ago_ms = boot::now_ms().saturating_sub(asked_ms);
         (asked_ms > 0 && ago_ms > ASKED_WITHIN.0).then(|| {
             format!(
-                "no balancer has asked its agent-check port for {}, and one did before: is there a firewall in between? If \
-                 that is as it should be, restart the daemon",
+                "the load balancer has stopped polling the agent-check port (last poll {} ago); check for a firewall. \
+                 If this is intended, restart the daemon",
                 told(ago_ms)
             )
         })
@@ -101,7 +101,7 @@ pub async fn serve_agent_check(listener: TcpListener, switch: Switch) {
                 });
             }
             Err(error) => {
-                tracing::warn!(%error, "the agent-check port could not accept a connection");
+                tracing::warn!(%error, "failed to accept a connection on the agent-check port");
                 // Out of descriptors, most likely: asking again at once would only burn a core.
                 tokio::time::sleep(std::time::Duration::from_millis(100)).await;
             }

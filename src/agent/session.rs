@@ -131,7 +131,7 @@ pub fn end_group(leader: u32) -> io::Result<()> {
         },
         _ => Err(io::Error::new(
             io::ErrorKind::InvalidInput,
-            "no process group has this number",
+            "invalid process group ID",
         )),
     }
 }

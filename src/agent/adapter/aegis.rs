@@ -62,7 +62,9 @@ impl Credentials {
                 username: username.to_owned(),
                 password: password.to_owned(),
             }),
-            _ => Err(refused("must be two lines, user and password".to_owned())),
+            _ => Err(refused(
+                "must have two lines: the user name and the password".to_owned(),
+            )),
         }
     }
 }
@@ -90,7 +92,7 @@ impl Aegis {
             Some(path) => {
                 let refused = |why: String| Error::BadSetting {
                     setting: "ca_file",
-                    why: format!("names {}: {why}", path.display()),
+                    why: format!("points to an unusable file, {}: {why}", path.display()),
                 };
                 let pem = std::fs::read(path).map_err(|error| refused(error.to_string()))?;
                 let named = Named::read(&pem, settings.tls_name.as_deref());
@@ -101,7 +103,7 @@ impl Aegis {
         if !is_path_segment(&settings.node_id) {
             return Err(Error::BadSetting {
                 setting: "node_id",
-                why: "may hold letters, digits, dot, dash and underscore only".to_owned(),
+                why: "may contain only letters, digits, dots, dashes and underscores".to_owned(),
             });
         }
         Ok(Self {
@@ -162,7 +164,7 @@ impl Aegis {
         };
         let rows = list
             .as_array()
-            .ok_or_else(|| not_understood("it is no list"))?;
+            .ok_or_else(|| not_understood("expected a list"))?;
         // Without `--node-id`, Aegis gets a new id at each start, and the old row remains.
         let Settings {
             node_id,
@@ -181,7 +183,8 @@ impl Aegis {
         let last_seen_ms = own["last_seen"].as_u64();
         Ok(Some(Seen {
             online: own["status"] == "Online",
-            last_seen_ms: last_seen_ms.ok_or_else(|| not_understood("last_seen is no number"))?,
+            last_seen_ms: last_seen_ms
+                .ok_or_else(|| not_understood("`last_seen` is not a number"))?,
         }))
     }
 
@@ -213,7 +216,7 @@ impl Aegis {
             }),
             _ => Err(Error::NotUnderstood {
                 url: answer.success()?.url,
-                why: "it names no backup".to_owned(),
+                why: "the backup ID is missing".to_owned(),
             }),
         }
     }
@@ -268,7 +271,7 @@ impl Aegis {
         let token = answer.json()?["token"].as_str().map(Secret::from);
         token.ok_or_else(|| Error::NotUnderstood {
             url,
-            why: "it holds no token".to_owned(),
+            why: "the token is missing".to_owned(),
         })
     }
 
@@ -299,10 +302,10 @@ fn judge(status: StatusCode, body: &Value) -> HealthSample {
     let word = body["status"].as_str();
     let detail = match (status.as_u16(), word, &version) {
         (200, Some("healthy"), Some(_)) => "healthy".to_owned(),
-        (200, Some("healthy"), None) => "it says healthy without a version".to_owned(),
-        (200, Some(word), _) => format!("it says {word}"),
-        (200, None, _) => "it says nothing about its status".to_owned(),
-        (status, ..) => format!("it answered {status}"),
+        (200, Some("healthy"), None) => "reported healthy without a version".to_owned(),
+        (200, Some(word), _) => format!("reported status {word}"),
+        (200, None, _) => "the health response has no status".to_owned(),
+        (status, ..) => format!("HTTP status {status}"),
     };
     HealthSample {
         healthy: detail == "healthy",

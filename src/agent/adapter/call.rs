@@ -61,7 +61,7 @@ pub async fn send(request: RequestBuilder, url: &str) -> Result<Answer, Error> {
         if body.len() + chunk.len() > BODY_MAX {
             return Err(Error::NotUnderstood {
                 url: url.to_owned(),
-                why: format!("it is longer than {BODY_MAX} bytes"),
+                why: format!("the body exceeds {BODY_MAX} bytes"),
             });
         }
         body.extend_from_slice(&chunk);

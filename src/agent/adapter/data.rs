@@ -34,7 +34,9 @@ impl Adapter {
     pub async fn content_digest(&self, model: &str, data_dir: &Path) -> Result<Digest, String> {
         match self {
             Self::Aegis(aegis) => aegis.content_digest(model, data_dir).await,
-            Self::Http(_) => Err("the http adapter only counts".to_owned()),
+            Self::Http(_) => Err(
+                "the http adapter can count records but cannot compare their content".to_owned(),
+            ),
         }
     }
 

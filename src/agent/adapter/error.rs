@@ -6,30 +6,32 @@ use crate::agent::outgoing::cause;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("cannot prepare to talk to the database")]
+    #[error("failed to create the HTTP client for the database")]
     Client(#[source] reqwest::Error),
     #[error("{url} {}", silence(.source))]
     NoAnswer { url: String, source: reqwest::Error },
-    #[error("{url} answered {status}")]
+    #[error("{url} returned HTTP status {status}")]
     UnexpectedStatus { url: String, status: u16 },
-    #[error("the answer of {url} is not understood: {why}")]
+    #[error("invalid response from {url}: {why}")]
     NotUnderstood { url: String, why: String },
     /// Answered 200, and said no in the body.
-    #[error("{url} refused: {message}")]
+    #[error("{url} rejected the request: {message}")]
     SaidNo { url: String, message: String },
-    #[error("{url} refused the login with {status}: check the configured database user")]
+    #[error(
+        "{url} rejected the login with HTTP status {status}; check the configured database credentials"
+    )]
     LoginRefused { url: String, status: u16 },
-    #[error("the database credentials in {} {why}", .path.display())]
+    #[error("the database credentials file {} {why}", .path.display())]
     Credentials { path: PathBuf, why: String },
-    #[error("the setting {setting} {why}")]
+    #[error("the setting `{setting}` {why}")]
     BadSetting { setting: &'static str, why: String },
-    #[error("adapter_cannot: this database does not {what}")]
+    #[error("adapter_cannot: this database cannot {what}")]
     AdapterCannot { what: &'static str },
 }
 
 fn silence(source: &reqwest::Error) -> String {
     match source.is_timeout() {
-        true => "did not answer in time".to_owned(),
-        false => format!("does not answer: {}", cause(source)),
+        true => "timed out".to_owned(),
+        false => format!("is unreachable: {}", cause(source)),
     }
 }

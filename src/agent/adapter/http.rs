@@ -68,7 +68,7 @@ impl Http {
         if !settings.version_pointer.starts_with('/') {
             return Err(Error::BadSetting {
                 setting: "version_pointer",
-                why: "must begin with a slash, as in /version".to_owned(),
+                why: "must start with a slash, such as `/version`".to_owned(),
             });
         }
         let optional = [
@@ -150,7 +150,7 @@ impl Http {
 
     pub async fn back_up(&self) -> Result<String, Error> {
         let endpoint = self.settings.backup.as_ref().ok_or(Error::AdapterCannot {
-            what: "make a backup: `database.http.backup` names no URL for that",
+            what: "create a backup; set `database.http.backup` to its backup endpoint",
         })?;
         let answer = self
             .expected_within(endpoint, DATABASE_BACKUP_MAX.as_duration())
@@ -180,7 +180,7 @@ impl Http {
                 version: Some(version.to_owned()),
                 detail: "healthy".to_owned(),
             },
-            None => HealthSample::sick(format!("its answer has no text at {pointer}")),
+            None => HealthSample::sick(format!("the response has no version string at {pointer}")),
         }
     }
 
@@ -223,7 +223,7 @@ impl Endpoint {
     fn method(&self) -> Result<Method, Error> {
         self.method.parse().map_err(|_| Error::BadSetting {
             setting: "method",
-            why: format!("is {}, which is no HTTP method", self.method),
+            why: format!("is not a valid HTTP method: {}", self.method),
         })
     }
 
@@ -234,7 +234,9 @@ impl Endpoint {
         if !http || self.statuses.is_empty() {
             return Err(Error::BadSetting {
                 setting: "url",
-                why: format!("({self:?}) needs an http URL and at least one status"),
+                why: format!(
+                    "must be an HTTP or HTTPS URL with at least one expected status (found {self:?})"
+                ),
             });
         }
         Ok(())

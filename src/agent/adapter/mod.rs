@@ -159,7 +159,7 @@ impl Adapter {
         match self {
             Self::Http(http) if http.can_delegate() => Ok(()),
             _ => Err(Error::AdapterCannot {
-                what: "keep what its clients have under way for the process after it: roll with --in-flight drain or abort",
+                what: "hand over in-flight work to the new process; use `--in-flight drain` or `--in-flight abort`",
             }),
         }
     }

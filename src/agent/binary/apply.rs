@@ -152,7 +152,7 @@ fn write_beside(source: &Path, install: &Install, expected: &Digest) -> Result<(
     match &installed {
         Some(installed) => attributes::keep(installed, &file, &path)?,
         None => {
-            let wanted = original.metadata().map_err(io_at("look at", source))?;
+            let wanted = original.metadata().map_err(io_at("stat", source))?;
             file.set_permissions(wanted.permissions())
                 .map_err(io_at("set the mode of", &path))?;
         }

@@ -166,9 +166,9 @@ pub(super) fn blame(error: &io::Error, doing: &'static str, path: &Path) -> Erro
 /// Why no program of an archive is the one that is meant.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unclear {
-    #[error("no program for this machine is in it")]
+    #[error("it contains no binary for this platform")]
     Nothing,
-    #[error("several programs are in it ({found}), and not one of them alone is called {called}")]
+    #[error("it contains several binaries ({found}); exactly one must be named {called}")]
     Several { found: String, called: String },
     #[error("{0}")]
     Unread(String),
@@ -302,7 +302,7 @@ impl Read for Bounded<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let read = self.reader.read(buffer)?;
         *self.left = self.left.checked_sub(read as u64).ok_or_else(|| {
-            let why = format!("more than {RELEASE_MAX} bytes are in it");
+            let why = format!("its unpacked size exceeds {RELEASE_MAX} bytes");
             forbidden(Fault::Swells, why)
         })?;
         Ok(read)

@@ -16,24 +16,24 @@ const KERNELS_OWN: [&[u8]; 1] = [b"security.selinux"];
 /// Gives `new` what `installed` has, in the order in which one does not undo another: a change of owner
 /// clears set-id bits and capabilities.
 pub fn keep(installed: &File, new: &File, path: &Path) -> Result<(), Error> {
-    let wanted = installed.metadata().map_err(io_at("look at", path))?;
-    let present = new.metadata().map_err(io_at("look at", path))?;
+    let wanted = installed.metadata().map_err(io_at("stat", path))?;
+    let present = new.metadata().map_err(io_at("stat", path))?;
     if (wanted.uid(), wanted.gid()) != (present.uid(), present.gid()) {
         let (owner, group) = (Uid::from_raw(wanted.uid()), Gid::from_raw(wanted.gid()));
         rustix::fs::fchown(new, Some(owner), Some(group)).map_err(|errno| {
-            let what = format!("the owner {}:{}", wanted.uid(), wanted.gid());
+            let what = format!("owner {}:{}", wanted.uid(), wanted.gid());
             refused(path, what, errno.into())
         })?;
     }
     new.set_permissions(wanted.permissions()).map_err(|error| {
-        let what = format!("the mode {:o}", wanted.permissions().mode() & 0o7777);
+        let what = format!("mode {:o}", wanted.permissions().mode() & 0o7777);
         refused(path, what, error)
     })?;
     for name in names(installed, path)? {
         let value = value(installed, &name, path)?;
         rustix::fs::fsetxattr(new, name.as_slice(), &value, XattrFlags::empty()).map_err(
             |errno| {
-                let what = format!("the attribute {}", String::from_utf8_lossy(&name));
+                let what = format!("extended attribute {}", String::from_utf8_lossy(&name));
                 refused(path, what, errno.into())
             },
         )?;
@@ -43,8 +43,8 @@ pub fn keep(installed: &File, new: &File, path: &Path) -> Result<(), Error> {
 
 /// Whether `keep` would change nothing.
 pub fn are_kept(installed: &File, new: &File, path: &Path) -> Result<bool, Error> {
-    let wanted = installed.metadata().map_err(io_at("look at", path))?;
-    let present = new.metadata().map_err(io_at("look at", path))?;
+    let wanted = installed.metadata().map_err(io_at("stat", path))?;
+    let present = new.metadata().map_err(io_at("stat", path))?;
     let plain = |of: &Metadata| (of.uid(), of.gid(), of.mode());
     if plain(&wanted) != plain(&present) {
         return Ok(false);
@@ -65,9 +65,10 @@ fn names(file: &File, path: &Path) -> Result<Vec<Vec<u8>>, Error> {
         // A file system without attributes has none to keep.
         Err(rustix::io::Errno::OPNOTSUPP) => return Ok(Vec::new()),
         Err(errno) => {
-            return Err(Error::Applying(errno_at("list the attributes of", path)(
-                errno,
-            )));
+            return Err(Error::Applying(errno_at(
+                "list the extended attributes of",
+                path,
+            )(errno)));
         }
     };
     let names = list.split(|byte| *byte == 0);
@@ -79,7 +80,7 @@ fn names(file: &File, path: &Path) -> Result<Vec<Vec<u8>>, Error> {
 
 fn value(file: &File, name: &[u8], path: &Path) -> Result<Vec<u8>, Error> {
     read_whole(|buffer| rustix::fs::fgetxattr(file, name, buffer))
-        .map_err(errno_at("read an attribute of", path))
+        .map_err(errno_at("read an extended attribute of", path))
         .map_err(Error::Applying)
 }
 

@@ -71,7 +71,7 @@ fn backup(running: &Running, directory: &Path) -> Result<Backup, Error> {
     };
     let source = source.map_err(applying("open", &name))?;
     let digest = verify::digest_of(&source).map_err(applying("read", &name))?;
-    let size = source.metadata().map_err(applying("look at", &name))?.len();
+    let size = source.metadata().map_err(applying("stat", &name))?.len();
     let path = directory.join(digest.to_string());
     let kept = |copied| Backup {
         path: path.clone(),

@@ -45,7 +45,7 @@ fn pour(mut from: impl Read, to: &mut Steady<'_>, is_wanted: &AtomicBool) -> io:
             return Ok(());
         };
         if !is_wanted.load(Ordering::Relaxed) {
-            return Err(io::Error::other("it is not wanted any more"));
+            return Err(io::Error::other("the copy was cancelled"));
         }
         to.write_all(bytes)?;
     }

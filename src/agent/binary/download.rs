@@ -88,7 +88,7 @@ async fn forget(path: &Path) {
     let part = files::beside(path, ".", ".part");
     let removed = files::off_runtime(move || files::remove_durably(&part)).await;
     if let Err(error) = removed {
-        tracing::warn!(%error, "half a download stays");
+        tracing::warn!(%error, "failed to remove a partial download");
     }
 }
 
@@ -98,7 +98,7 @@ async fn already_there(path: &Path, expected: &Digest) -> Result<Option<u64>, Er
     files::off_runtime(move || {
         match fs::metadata(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(Error::Staging(at("look at", &path)(error))),
+            Err(error) => return Err(Error::Staging(at("stat", &path)(error))),
             Ok(metadata) => match verify::verify(&path, &expected) {
                 Ok(()) => {
                     // Whoever renamed it may have died before the directory was synced.

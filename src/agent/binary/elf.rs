@@ -48,14 +48,13 @@ impl Reader<'_> {
         let length = self
             .file
             .metadata()
-            .map_err(at("look at", self.path))
+            .map_err(at("stat", self.path))
             .map_err(Error::Staging)?
             .len();
         let magic = self.bytes(0, HEADER_LENGTH.min(length))?;
         if !magic.starts_with(b"\x7fELF") {
-            return Err(self.not_elf(
-                "it is neither a Linux program nor an archive (.tar.gz, .tar.zst or .zip)",
-            ));
+            return Err(self
+                .not_elf("it is neither an ELF file nor an archive (.tar.gz, .tar.zst or .zip)"));
         }
         self.within("ELF header", 0, HEADER_LENGTH, length)?;
         let header = magic;
@@ -70,7 +69,9 @@ impl Reader<'_> {
             return Err(self.not_elf("it is not 64-bit little-endian"));
         }
         if !matches!(u16_at(&header, 16), TYPE_EXECUTABLE | TYPE_SHARED) {
-            return Err(self.not_elf("it is no executable (an object file or a core dump)"));
+            return Err(
+                self.not_elf("it is not an executable (it may be an object file or a core dump)")
+            );
         }
         self.segments(&header, length)?;
         self.sections(&header, length)
@@ -79,7 +80,9 @@ impl Reader<'_> {
     fn segments(&self, header: &[u8], length: u64) -> Result<(), Error> {
         let (offset, size, count) = (u64_at(header, 32), u16_at(header, 54), u16_at(header, 56));
         if count == 0 || u64::from(size) != SEGMENT_LENGTH {
-            return Err(self.not_elf("it has no program headers of the known form"));
+            return Err(
+                self.not_elf("its program headers are missing or have an unsupported format")
+            );
         }
         let table_length = SEGMENT_LENGTH * u64::from(count);
         self.within("program header table", offset, table_length, length)?;
@@ -97,7 +100,7 @@ impl Reader<'_> {
             return Ok(());
         }
         if u64::from(size) != SECTION_LENGTH {
-            return Err(self.not_elf("its section headers have an unknown form"));
+            return Err(self.not_elf("its section headers have an unsupported format"));
         }
         let table_length = SECTION_LENGTH * u64::from(count);
         self.within("section header table", offset, table_length, length)?;

@@ -38,13 +38,13 @@ pub enum Error {
     #[error("{0}")]
     UrlNotAllowed(NotAllowed),
     /// The origin could not be reached, or broke off.
-    #[error("cannot {doing} {url}: {trouble}")]
+    #[error("failed to {doing} {url}: {trouble}")]
     Origin {
         url: String,
         doing: &'static str,
         trouble: Trouble,
     },
-    #[error("{url} answered {status}{}", trouble::hint(*.status, .proxy.as_deref()))]
+    #[error("{url} returned HTTP status {status}{}", trouble::hint(*.status, .proxy.as_deref()))]
     OriginRefused {
         url: String,
         status: u16,
@@ -52,53 +52,51 @@ pub enum Error {
         proxy: Option<String>,
     },
     /// Nothing was asked of the target.
-    #[error("{url} leads elsewhere, and {refused}")]
+    #[error("refused to follow a redirect from {url}: {refused}")]
     RedirectRefused { url: String, refused: NotAllowed },
-    #[error(
-        "{url} leads from one place to the next, more than {max} times; give the file's own URL"
-    )]
+    #[error("{url} redirected more than {max} times; use the file's direct URL")]
     TooManyRedirects { url: String, max: usize },
     #[error(
-        "{url} gave a web page and no program; copy the link of the file itself, or for a private origin set \
-         origins.headers_file"
+        "{url} returned a web page instead of a release; use the file's direct URL, or set \
+         `origins.headers_file` if the server requires authentication"
     )]
     WebPage { url: String },
-    #[error("{list} says no digest of {url}")]
+    #[error("{list} has no digest for {url}")]
     NotPublished { url: String, list: String },
     /// What this host's configuration says of origins cannot be used.
-    #[error("origins.{key}: {why}")]
+    #[error("invalid `origins.{key}`: {why}")]
     Reach { key: &'static str, why: String },
     #[error("{url} is larger than the limit of {size_max} bytes")]
     TooLarge { url: String, size_max: u64 },
-    #[error("{url} sent only {received} bytes in {window:?}")]
+    #[error("the transfer of {url} is too slow: received only {received} bytes in {window:?}")]
     TooSlow {
         url: String,
         received: u64,
         window: Duration,
     },
-    #[error("{url} was not whole after {deadline:?}")]
+    #[error("the transfer of {url} timed out after {deadline:?}")]
     DeadlinePassed { url: String, deadline: Duration },
     /// Another download of the same artifact is under way on this host.
-    #[error("{} is being written already", .path.display())]
+    #[error("another download is already writing {}", .path.display())]
     Busy { path: PathBuf },
-    #[error("{} has the SHA-256 {found}, expected was {expected}", .path.display())]
+    #[error("SHA-256 mismatch for {}: expected {expected}, found {found}", .path.display())]
     DigestMismatch {
         path: PathBuf,
         expected: Digest,
         found: Digest,
     },
-    #[error("the archive cannot be used: {why}")]
+    #[error("invalid archive: {why}")]
     Archive { fault: Fault, why: String },
-    #[error("{} is no program for Linux: {why}", .path.display())]
+    #[error("{} is not a valid Linux binary: {why}", .path.display())]
     NotElf { path: PathBuf, why: &'static str },
     #[error(
-        "{} is for another machine (ELF machine {found}, this host is {}): offer the file for this platform",
+        "{} is built for another architecture (ELF machine {found}, this host is {}); use the build for this platform",
         .path.display(),
         super::elf::MACHINE
     )]
     WrongMachine { path: PathBuf, found: u16 },
     #[error(
-        "{} is truncated: its {what} would end at byte {end}, the file has {length}",
+        "{} is truncated: its {what} ends at byte {end}, but the file has only {length} bytes",
         .path.display()
     )]
     Truncated {
@@ -111,7 +109,7 @@ pub enum Error {
     #[error("{} {why}", .path.display())]
     NotPlain { path: PathBuf, why: &'static str },
     /// The new file cannot be given what the installed file has.
-    #[error("{} has {what}, which the new file cannot be given", .path.display())]
+    #[error("failed to preserve the {what} on {}", .path.display())]
     AttributeNotKept {
         path: PathBuf,
         what: String,
@@ -119,14 +117,14 @@ pub enum Error {
     },
     /// Between its check and its use.
     #[error(
-        "{} was changed by somebody else while it was being put in place",
+        "{} was modified by another process during installation",
         .path.display()
     )]
     ChangedUnderneath { path: PathBuf },
     /// Nothing was done.
-    #[error("the permit's lease ended before the rename")]
+    #[error("the restart permit expired before the binary was replaced")]
     TooLate,
-    #[error("the probe of {} {outcome}: {output}", .path.display())]
+    #[error("the test run of {} {outcome}: {output}", .path.display())]
     ProbeFailed {
         path: PathBuf,
         outcome: String,

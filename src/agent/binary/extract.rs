@@ -22,7 +22,10 @@ pub fn extract(archive: &File, directory: &Path) -> io::Result<()> {
     file.seek(SeekFrom::Start(0))?;
     let reader = BufReader::with_capacity(CHUNK, file);
     match kind(archive) {
-        None => Err(forbidden(Fault::Damaged, "it is no archive".to_owned())),
+        None => Err(forbidden(
+            Fault::Damaged,
+            "unrecognized archive format".to_owned(),
+        )),
         Some(Kind::Zip) => zip(ZipArchive::new(reader)?, directory),
         Some(packed) => tar(&mut plain_tar(packed, reader)?, directory),
     }
@@ -34,7 +37,8 @@ fn zip<R: Read + Seek>(mut zip: ZipArchive<R>, directory: &Path) -> io::Result<(
         let mut file = zip.by_index(index)?;
         let name = file.name()?.into_owned();
         if file.is_symlink() {
-            let why = format!("{name} is a link, which releases have in tar archives only");
+            let why =
+                format!("{name} is a symbolic link; links are supported only in tar archives");
             return Err(forbidden(Fault::Special, why));
         }
         let path = directory.join(file.enclosed_name().ok_or_else(|| escapes(&name))?);
@@ -74,7 +78,7 @@ fn tar(unpacked: &mut dyn Read, directory: &Path) -> io::Result<()> {
         }
         let name = entry.path()?.into_owned();
         if !(kind.is_file() || kind.is_dir() || kind.is_symlink() || kind.is_hard_link()) {
-            let why = format!("{} is neither file, directory nor link", name.display());
+            let why = format!("{} is not a file, directory or link", name.display());
             return Err(forbidden(Fault::Special, why));
         }
         let linked = entry.link_name()?.filter(|_| kind.is_hard_link());
@@ -101,5 +105,8 @@ fn is_inside(directory: &Path, name: &Path) -> bool {
 }
 
 fn escapes(name: &str) -> io::Error {
-    forbidden(Fault::Escapes, format!("{name} leads out of it"))
+    forbidden(
+        Fault::Escapes,
+        format!("{name} points outside the release directory"),
+    )
 }

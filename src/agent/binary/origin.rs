@@ -59,8 +59,8 @@ impl Client {
             Err(_) => build(Trust::Nobody)?,
         };
         let http = http.map_err(|error| Error::Origin {
-            url: "any origin".to_owned(),
-            doing: "prepare to fetch from",
+            url: "release downloads".to_owned(),
+            doing: "create the HTTP client for",
             trouble: Trouble::Other {
                 why: outgoing::cause(&error),
             },
@@ -84,7 +84,7 @@ impl Client {
         if origin.url.scheme() == "file" {
             let path = origin.url.to_file_path().unwrap_or_default();
             let metadata = tokio::fs::metadata(&path).await;
-            let metadata = metadata.map_err(at("look at", &path));
+            let metadata = metadata.map_err(at("stat", &path));
             return metadata
                 .map(|file| Some(file.len()))
                 .map_err(Error::Staging);
@@ -196,7 +196,7 @@ impl Origin<'_> {
             }
             _ => Err(NotAllowed {
                 url: without_secrets(target.as_str()),
-                why: "a redirect may give up neither encryption nor http; find the file's own URL"
+                why: "a redirect must use HTTP or HTTPS and must not downgrade to HTTP; use the file's direct URL"
                     .to_owned(),
             }),
         };
@@ -229,7 +229,7 @@ impl Origin<'_> {
             };
             response = rest.ok_or_else(|| Error::Origin {
                 url: self.shown.clone(),
-                doing: "read the answer of",
+                doing: "read the response from",
                 trouble: Trouble::Other {
                     why: outgoing::cause(&error),
                 },
@@ -258,19 +258,19 @@ impl Origin<'_> {
     async fn read(&self, to: &mut Transfer) -> Result<(), Error> {
         let source = self.url.to_file_path().map_err(|()| NotAllowed {
             url: self.shown.clone(),
-            why: "it is no path of this host".to_owned(),
+            why: "it is not a local file path".to_owned(),
         })?;
         let mut file = tokio::fs::File::open(&source)
             .await
             .map_err(at("open", &source))
             .map_err(Error::Staging)?;
-        let metadata = file.metadata().await.map_err(at("look at", &source));
+        let metadata = file.metadata().await.map_err(at("stat", &source));
         let metadata = metadata.map_err(Error::Staging)?;
         // A device or a pipe could give bytes for ever.
         if !metadata.is_file() {
             return Err(Error::UrlNotAllowed(NotAllowed {
                 url: self.shown.clone(),
-                why: "it is no regular file".to_owned(),
+                why: "it is not a regular file".to_owned(),
             }));
         }
         to.expect(Some(metadata.len()))?;

@@ -31,7 +31,7 @@ pub(super) fn open_plain(path: &Path) -> Result<Option<File>, Error> {
         .custom_flags(OFlags::NOFOLLOW.bits() as i32)
         .open(path)
         .map_err(io_at("open", path))?;
-    let opened = file.metadata().map_err(io_at("look at", path))?;
+    let opened = file.metadata().map_err(io_at("stat", path))?;
     if Identity::of(&opened) != seen {
         return Err(Error::ChangedUnderneath {
             path: path.to_owned(),
@@ -45,14 +45,14 @@ pub(super) fn plain(path: &Path) -> Result<Option<Identity>, Error> {
     let metadata = match fs::symlink_metadata(path) {
         Ok(metadata) => metadata,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(io_at("look at", path)(error)),
+        Err(error) => return Err(io_at("stat", path)(error)),
     };
     let why = if metadata.is_symlink() {
-        "is a symbolic link: configure the path of the file itself"
+        "is a symbolic link; configure the path of its target instead"
     } else if !metadata.is_file() {
-        "is no regular file"
+        "is not a regular file"
     } else if metadata.nlink() > 1 {
-        "has more than one name (hard links): remove the others"
+        "has multiple hard links; remove the other links"
     } else {
         return Ok(Some(Identity::of(&metadata)));
     };

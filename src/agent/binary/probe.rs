@@ -55,19 +55,19 @@ impl Probe {
         };
         let staging = |doing| move |error| Error::Staging(at(doing, binary)(error));
         let output = files::off_runtime(tempfile::tempfile).await;
-        let output = output.map_err(staging("make an output file for"))?;
+        let output = output.map_err(staging("create an output file for"))?;
         let mut command = self
             .command(binary, &output, lock)
             .map_err(staging("prepare"))?;
         let mut child = match session::spawn(&mut command).await {
             Ok(child) => child,
-            Err(error) => return Err(failed(format!("could not start: {error}"), &output)),
+            Err(error) => return Err(failed(format!("failed to start: {error}"), &output)),
         };
         let leader = child.id();
         note(lock, leader).await?;
         let ended = tokio::time::timeout(self.time_box, child.wait()).await;
         if let Some(leader) = leader {
-            session::end_group(leader).map_err(staging("end the probe of"))?;
+            session::end_group(leader).map_err(staging("stop the test run of"))?;
         }
         note(lock, None).await?;
         match ended {
@@ -77,7 +77,7 @@ impl Probe {
             Err(_) => {
                 child.wait().await.map_err(staging("wait for"))?;
                 Err(failed(
-                    format!("did not end within {:?}", self.time_box),
+                    format!("timed out after {:?}", self.time_box),
                     &output,
                 ))
             }
@@ -119,9 +119,9 @@ async fn note(lock: Option<&ExecutorLock>, leader: Option<u32>) -> Result<(), Er
 fn outcome_of(status: ExitStatus) -> String {
     use std::os::unix::process::ExitStatusExt;
     match (status.code(), status.signal()) {
-        (Some(code), _) => format!("ended with status {code}"),
-        (None, Some(signal)) => format!("was ended by signal {signal}"),
-        (None, None) => "ended".to_owned(),
+        (Some(code), _) => format!("exited with status {code}"),
+        (None, Some(signal)) => format!("was killed by signal {signal}"),
+        (None, None) => "exited".to_owned(),
     }
 }
 
@@ -133,7 +133,7 @@ fn last_words(output: &File) -> String {
     bytes.truncate(read);
     let text = String::from_utf8_lossy(&bytes).trim().to_owned();
     if text.is_empty() {
-        "it printed nothing".to_owned()
+        "no output".to_owned()
     } else {
         text
     }
@@ -180,7 +180,7 @@ mod tests {
         let file = directory.path().join("pid");
         let script = format!("sleep 600 & echo $! > {}; wait", file.display());
         let error = probe(&script, Duration::from_secs(1)).await.unwrap_err();
-        assert!(error.to_string().contains("did not end within"), "{error}");
+        assert!(error.to_string().contains("timed out after"), "{error}");
         let pid = std::fs::read_to_string(&file).unwrap();
         // A signal takes a moment. An orphan that nobody has reaped yet still has an entry, as a zombie.
         let runs = || {

@@ -113,7 +113,7 @@ impl Proxies {
         let both = [(http, &self.http), (https, &self.https)];
         for (make, address) in both.into_iter().filter(|(_, address)| !address.is_empty()) {
             let proxy = make(address).map_err(|_| {
-                let why = "it, or HTTPS_PROXY in its place, is not of the form http://host:port";
+                let why = "the proxy address (from this setting or HTTPS_PROXY) must have the form http://host:port";
                 refused("proxy", why.to_owned())
             })?;
             builder = builder.proxy(proxy.no_proxy(NoProxy::from_string(&self.direct)));
@@ -163,7 +163,7 @@ fn read_headers(path: &Path) -> Result<Vec<Header>, String> {
         .map(|(number, line)| {
             // The line itself is a secret.
             header(line)
-                .ok_or_else(|| format!(", line {number}: write `https://host/ Name: value`"))
+                .ok_or_else(|| format!(", line {number}: expected `https://host/ Name: value`"))
         })
         .collect()
 }

@@ -18,7 +18,7 @@ pub struct Room {
 
 pub fn room(directory: &Path) -> Result<Room, Error> {
     let found = rustix::fs::statvfs(directory)
-        .map_err(errno_at("ask for the room in", directory))
+        .map_err(errno_at("check the free space in", directory))
         .map_err(Error::Staging)?;
     Ok(Room {
         bytes: found.f_bavail.saturating_mul(found.f_frsize),
@@ -67,7 +67,8 @@ impl fmt::Display for Shortage {
         } = self;
         write!(
             f,
-            "{} has room for {} bytes and {} files, {} and {} are needed: free some",
+            "not enough disk space in {}: {} bytes and {} inodes are free, but {} bytes and {} inodes are needed; \
+             free up space",
             directory.display(),
             free.bytes,
             free.inodes,

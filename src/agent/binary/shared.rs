@@ -121,7 +121,7 @@ pub async fn fetch(
         };
         match download_from(&member, directory, expected, &within(2)).await {
             Err(error) if !is_own(&error) => {
-                tracing::warn!(member = %name, %error, "the release is taken from elsewhere");
+                tracing::warn!(member = %name, %error, "failed to fetch the release from a member; trying another source");
                 left_out.push(name);
             }
             done => return done,
@@ -137,9 +137,9 @@ pub async fn fetch(
     }
     Err(Error::Origin {
         url: url.to_owned(),
-        doing: "take the release from",
+        doing: "fetch the release from",
         trouble: Trouble::Other {
-            why: "no member has it any more; send it again, with `roll VERSION --file FILE`"
+            why: "no member has the file any more; upload it again with `aegis-updates roll VERSION --file FILE`"
                 .to_owned(),
         },
     })
@@ -185,7 +185,9 @@ async fn any_of(
         match download_from(&member, directory, expected, limits).await {
             Ok(found) => return Ok(Some(found)),
             Err(error) if is_own(&error) => return Err(error),
-            Err(error) => tracing::warn!(member = %name, %error, "it does not send what it has"),
+            Err(error) => {
+                tracing::warn!(member = %name, %error, "failed to fetch the binary from a member that has it")
+            }
         }
     }
     Ok(None)
@@ -263,7 +265,7 @@ impl Member<'_> {
                 Err(why) if offset > 0 || Instant::now() >= end => {
                     return Err(Error::Origin {
                         url: self.name.to_string(),
-                        doing: "take the release from",
+                        doing: "fetch the release from",
                         trouble: Trouble::Other { why },
                     });
                 }

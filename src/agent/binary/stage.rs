@@ -40,7 +40,7 @@ fn stage(path: PathBuf, expected: &Digest) -> Result<Staged, Error> {
         .and_then(|()| file.sync_all())
         .and_then(|()| file.metadata());
     let size = settled
-        .map_err(at("make executable", &path))
+        .map_err(at("set execute permission on", &path))
         .map_err(Error::Staging)?
         .len();
     fail_point("stage.after");

@@ -21,7 +21,7 @@ pub fn is_locked(install: &Install) -> bool {
 /// installed one, which may be locked itself.
 pub(super) fn set(install: &Install, next: &File, locked: bool) -> Result<bool, Error> {
     let path = install.program();
-    let present = next.metadata().map_err(at("look at", path))?;
+    let present = next.metadata().map_err(at("stat", path))?;
     let present = present.permissions().mode() & 0o7777;
     let modes = [Some(present), installed_mode(install)];
     let usual = match modes.into_iter().flatten().find(|mode| mode & EXECUTE != 0) {
@@ -31,8 +31,8 @@ pub(super) fn set(install: &Install, next: &File, locked: bool) -> Result<bool, 
     let wanted = if locked { usual & !EXECUTE } else { usual };
     if locked {
         let text = format!(
-            "{usual:o}\nis the mode that aegis-updates gives back to {} when the database may start.\n\
-             `aegis-updates status` says what it waits for.\n",
+            "{usual:o}\naegis-updates restores this mode on {} when the database is allowed to start.\n\
+             Run `aegis-updates status` to see what it is waiting for.\n",
             path.display()
         );
         files::write_durably(&note(install), text.as_bytes(), 0o644)?;

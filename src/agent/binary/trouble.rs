@@ -9,27 +9,31 @@ use url::Url;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Trouble {
     #[error(
-        "this host finds no address for {host}; is it spelled right? If only a proxy knows it, set origins.proxy"
+        "failed to resolve {host}; check the spelling, or set `origins.proxy` if only a proxy can resolve it"
     )]
     NoSuchName { host: String },
-    #[error("{at} refuses connections; does it run, and is the port right?")]
+    #[error(
+        "{at} refused the connection; check that the server is running and the port is correct"
+    )]
     Refused { at: String },
-    #[error("{at} gives no connection ({why}); if only a proxy leads there, set origins.proxy")]
+    #[error("failed to connect to {at} ({why}); if this host needs a proxy, set `origins.proxy`")]
     NoConnection { at: String, why: String },
-    #[error("{at} accepted the request and did not answer within {within:?}; try another origin")]
+    #[error("{at} accepted the request but did not respond within {within:?}; try another URL")]
     Silent { at: String, within: Duration },
     #[error(
-        "the certificate of {host} was signed by nobody whom this host trusts; name its issuer's certificate, \
-         or its own, in origins.ca_file"
+        "the certificate of {host} has an untrusted issuer; set `origins.ca_file` to the CA certificate \
+         or to the server's own certificate"
     )]
     UnknownIssuer { host: String },
-    #[error("the certificate of {host} is refused: {why}")]
+    #[error("invalid certificate for {host}: {why}")]
     Certificate { host: String, why: String },
     #[error(
-        "the proxy {proxy} asks who this is; write it as http://user:password@host:port into origins.proxy"
+        "the proxy {proxy} requires authentication; set `origins.proxy` to http://user:password@host:port"
     )]
     ProxyLogin { proxy: String },
-    #[error("the proxy {proxy} does not lead to {host}; is that host allowed there?")]
+    #[error(
+        "the proxy {proxy} did not open a tunnel to {host}; check that the proxy allows that host"
+    )]
     ProxyRefuses { proxy: String, host: String },
     #[error("{why}")]
     Other { why: String },
@@ -115,12 +119,12 @@ pub fn called(url: &Url, proxy: Option<&str>) -> String {
 /// What helps against an answer that is no file.
 pub fn hint(status: u16, proxy: Option<&str>) -> String {
     match (status, proxy) {
-        (401 | 403, _) => "; does it want a token, as in origins.headers_file, or has a signed link expired?".to_owned(),
-        (404 | 410, _) => "; are version and name in the URL right? A private origin also says so to who sends no token \
-                           (origins.headers_file)"
+        (401 | 403, _) => "; set `origins.headers_file` if the server requires a token, or check whether a signed URL has expired".to_owned(),
+        (404 | 410, _) => "; check the version and file name in the URL. A private server may also return this status if the \
+                           request has no token (see `origins.headers_file`)"
             .to_owned(),
         (407, Some(proxy)) => format!("; {}", Trouble::ProxyLogin { proxy: proxy.to_owned() }),
-        (502..=504, Some(proxy)) => format!("; that may be the proxy {proxy}, which does not reach it"),
+        (502..=504, Some(proxy)) => format!("; the proxy {proxy} may be unable to reach the server"),
         _ => String::new(),
     }
 }

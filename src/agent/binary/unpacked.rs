@@ -26,7 +26,7 @@ pub fn unpack(archive: &Path, install: &Install, program: &Digest) -> Result<Pat
     let Some(place) = install.releases() else {
         return Err(Error::NotPlain {
             path: install.program().to_owned(),
-            why: "is replaced as a file here: for releases of several files set database.release_link",
+            why: "is installed as a single file; set `database.release_link` to use multi-file releases",
         });
     };
     fs::create_dir_all(&place).map_err(io("create the directory", &place))?;
@@ -45,7 +45,10 @@ pub fn unpack(archive: &Path, install: &Install, program: &Digest) -> Result<Pat
     extract(&opened, &part).map_err(|error| blame(&error, "unpack into", &part))?;
     let root = root_with(&part, install, program, DEPTH_MAX)?.ok_or_else(|| {
         let inside = install.program_of(Path::new(""));
-        let why = format!("it has no {} with the expected digest", inside.display());
+        let why = format!(
+            "it contains no {} with the expected digest",
+            inside.display()
+        );
         Error::Archive {
             fault: Fault::NoProgram,
             why,
@@ -64,11 +67,11 @@ pub fn unpack(archive: &Path, install: &Install, program: &Digest) -> Result<Pat
 /// To where the link leads now. Blocking.
 pub fn root(install: &Install) -> Result<PathBuf, Error> {
     let link = install.replaced();
-    let is_link = fs::symlink_metadata(link).map_err(io("look at", link))?;
+    let is_link = fs::symlink_metadata(link).map_err(io("stat", link))?;
     if !is_link.is_symlink() {
         return Err(Error::NotPlain {
             path: link.to_owned(),
-            why: "is no symbolic link: move the directory aside, and let a link of that name lead to it",
+            why: "is not a symbolic link; rename the directory and create a link to it at this path",
         });
     }
     link.canonicalize().map_err(io("follow", link))
@@ -160,7 +163,7 @@ fn root_with(
 
 /// Everything gets its owner and lasts. A link may not lead out of the release: what is there is not what was verified.
 fn settle(path: &Path, root: &Path, owner: Option<(u32, u32)>) -> Result<(), Error> {
-    let known = fs::symlink_metadata(path).map_err(io("look at", path))?;
+    let known = fs::symlink_metadata(path).map_err(io("stat", path))?;
     if let Some((user, group)) = owner.filter(|owner| *owner != (known.uid(), known.gid())) {
         lchown(path, Some(user), Some(group)).map_err(io("set the owner of", path))?;
     }
@@ -173,7 +176,10 @@ fn settle(path: &Path, root: &Path, owner: Option<(u32, u32)>) -> Result<(), Err
             true => Ok(()),
             false => Err(Error::Archive {
                 fault: Fault::Escapes,
-                why: format!("{} leads out of it, or nowhere", path.display()),
+                why: format!(
+                    "{} is a broken link or points outside the release directory",
+                    path.display()
+                ),
             }),
         };
     }

@@ -16,7 +16,7 @@ use super::trouble::Trouble;
 use super::{Error, require_room};
 use crate::base::digest::Digest;
 
-const NAME: &str = "the file that was sent";
+const NAME: &str = "the uploaded file";
 /// Of what is not wanted.
 const TAKEN_FOR: Duration = Duration::from_secs(60);
 

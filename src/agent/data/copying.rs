@@ -52,7 +52,7 @@ pub async fn copied(
 fn fill(entries: &[PathBuf], to: &Path, is_wanted: &AtomicBool) -> Result<(), Error> {
     for from in entries {
         let to = to.join(from.file_name().unwrap_or_default());
-        let kind = fs::symlink_metadata(from).map_err(at("look at", from))?;
+        let kind = fs::symlink_metadata(from).map_err(at("stat", from))?;
         if kind.is_dir() {
             fs::create_dir_all(&to).map_err(at("create the directory", &to))?;
             fill(&files::entries(from)?, &to, is_wanted)?;
@@ -89,7 +89,10 @@ async fn complete(entries: &[PathBuf], to: &Path, lock: &ExecutorLock) -> Result
         true => Ok(()),
         false => {
             let said = String::from_utf8_lossy(&output.stderr);
-            let first = said.lines().next().unwrap_or("cp failed and said nothing");
+            let first = said
+                .lines()
+                .next()
+                .unwrap_or("`cp` failed without an error message");
             Err(Trouble::Copy(first.to_owned()))
         }
     }

@@ -79,7 +79,7 @@ impl Executor {
         if let Some(repository) = &repository
             && let Err(error) = self.places.keyring.root(Some(repository)).await
         {
-            tracing::error!(%error, "the root of releases cannot be kept");
+            tracing::error!(%error, "failed to pin the root metadata of the release repository");
         }
     }
 
@@ -97,8 +97,8 @@ impl Executor {
             None => Err(Failure::new(
                 FailureKind::Lasting,
                 format!(
-                    "no host has kept the binary to go back to ({error}): \
-                     `aegis-updates roll VERSION --allow-downgrade --url URL` brings it again"
+                    "no host has the binary to roll back to ({error}); fetch it again with \
+                     `aegis-updates roll VERSION --allow-downgrade --url URL`"
                 ),
             )),
         }
@@ -128,10 +128,10 @@ impl Executor {
             let (found, wanted) = (backup.digest.short(), digest.short());
             Err(Failure::new(
                 FailureKind::Lasting,
-                format!("the binary to keep is {wanted}, and {found} was found"),
+                format!("failed to save the previous binary: expected {wanted}, found {found}"),
             ))
         };
-        let doing = "keeping the binary to go back to";
+        let doing = "saving the previous binary";
         self.on_files(doing, within, work).await
     }
 
@@ -164,7 +164,7 @@ impl Executor {
             };
             Ok(())
         };
-        let doing = "writing the new file beside the install path";
+        let doing = "writing the new binary next to the install path";
         self.on_files(doing, within, work).await
     }
 
@@ -174,7 +174,7 @@ impl Executor {
             *verified = None;
             discard(&install).await.map_err(of_binary)
         };
-        let doing = "removing the file beside the install path";
+        let doing = "removing the staged binary next to the install path";
         self.on_files(doing, REMOVED_WITHIN, work).await
     }
 
@@ -222,7 +222,7 @@ impl Executor {
             return Err(Failure::new(
                 FailureKind::Passing,
                 format!(
-                    "no verified file {} lies beside the install path",
+                    "verified binary {} is not staged next to the install path",
                     digest.short()
                 ),
             ));
@@ -245,7 +245,7 @@ async fn executable(process: &dyn ProcessManager) -> Result<PathBuf, Failure> {
         Some(life) => Ok(PathBuf::from(format!("/proc/{}/exe", life.pid))),
         None => Err(Failure::new(
             FailureKind::Passing,
-            "no database runs whose binary could be put back",
+            "cannot restore the binary from the running process: the database is not running",
         )),
     }
 }

@@ -27,16 +27,16 @@ impl Executor {
         let Some(data) = self.places.data.clone() else {
             return Err(Failure::new(
                 FailureKind::Lasting,
-                "this release changes the form of the data, and nobody said where they lie: set `database.data_dir` on \
-                 this host, and restart aegis-updates",
+                "this release changes the data format, but the data directory is not configured; set \
+                 `database.data_dir` on this host and restart the daemon",
             ));
         };
         self.could_stay_down().await?;
         let room = off_runtime(move || data.has_room()).await;
         room.map_err(|error| {
             let failure = of_binary(error);
-            let help = "where systemd confines aegis-updates, `systemctl edit aegis-updates` with one more \
-                        ReadWritePaths= lets it write there";
+            let help = "if systemd sandboxes the daemon, run `systemctl edit aegis-updates` and add the directory to \
+                        `ReadWritePaths=`";
             match failure.kind {
                 FailureKind::DiskFull => failure,
                 _ => Failure::new(FailureKind::Lasting, format!("{}; {help}", failure.detail)),
@@ -126,7 +126,7 @@ impl Executor {
         if matches!(with, With::Before { .. }) {
             let put_back = off_runtime(move || data.put_back(&digest)).await;
             if put_back.map_err(|error| of_data(error.into()))? {
-                tracing::warn!("the data are as they were before the update");
+                tracing::warn!("restored the data directory from the copy made before the update");
             }
         }
         Ok(())

@@ -63,7 +63,7 @@ pub fn of_adapter(error: adapter::Error) -> Failure {
 pub fn timed_out(doing: &str, after: Millis) -> Failure {
     Failure::new(
         FailureKind::TimedOut,
-        format!("{doing} did not end within {after}"),
+        format!("{doing} timed out after {after}"),
     )
 }
 

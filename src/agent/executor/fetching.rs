@@ -58,7 +58,10 @@ impl Executor {
         let task = tokio::spawn(async move {
             if let Err(failure) = fetching.ahead(&release).await {
                 let why = failure.detail;
-                tracing::debug!(why, "the next release is fetched when it is rolled");
+                tracing::debug!(
+                    why,
+                    "failed to prefetch the next release; it will be fetched during the roll"
+                );
             }
         });
         *ahead = Some((Instant::now(), task.abort_handle()));

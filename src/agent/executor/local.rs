@@ -121,7 +121,7 @@ impl Local {
         told.map_err(|why| {
             Failure::new(
                 FailureKind::Lasting,
-                format!("its hook after_drain failed: {why}"),
+                format!("hook after_drain failed: {why}"),
             )
         })
     }
@@ -134,14 +134,14 @@ impl Local {
             .map_err(|why| Failure::new(FailureKind::Passing, why))?;
         let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "._-:+".contains(letter);
         let why = if hooks.restore.is_empty() {
-            let what = "restore a backup by itself: name a program for that as `restore` under [hooks] in this host's configuration";
+            let what = "restore a backup automatically; set `restore` under [hooks] in this host's configuration";
             adapter::Error::AdapterCannot { what }.to_string()
         } else if backup.is_empty()
             || backup.starts_with(['.', '-'])
             || !backup.chars().all(is_plain)
         {
             format!(
-                "the database called its backup {backup:?}, which is no name to give to a program"
+                "the database returned the backup name {backup:?}, which is not safe to pass to the restore hook"
             )
         } else {
             return Ok(hooks.restore);
@@ -157,12 +157,12 @@ impl Local {
         ran.map_err(|error| {
             Failure::new(
                 FailureKind::Lasting,
-                format!("{backup} was not restored: {error}"),
+                format!("failed to restore database backup {backup}: {error}"),
             )
         })?;
         // Wherever it wrote: after a power cut the old program starts by itself.
         off_runtime(rustix::fs::sync).await;
-        tracing::warn!(backup, "the data were restored");
+        tracing::warn!(backup, "restored the database backup");
         Ok(())
     }
 
@@ -180,7 +180,7 @@ impl Local {
             };
             let ran = program::run(&words, &self.node, "", HOOK_MAX).await;
             ran.map_err(|error| {
-                let why = format!("its hook {name}.{when} failed: {error}");
+                let why = format!("hook {name}.{when} failed: {error}");
                 Failure::new(FailureKind::Lasting, why)
             })?;
         }
@@ -197,7 +197,7 @@ impl Local {
             let named = hooks.named.get(name).cloned();
             named.map(|named| (name.clone(), named)).ok_or_else(|| {
                 let why = format!(
-                    "this host has no hook {name}: its configuration needs a section [hooks.named.{name}]"
+                    "hook {name} is not defined on this host; add a [hooks.named.{name}] section to its configuration"
                 );
                 Failure::new(FailureKind::Lasting, why)
             })
@@ -221,9 +221,9 @@ impl Local {
         };
         let why = told
             .err()
-            .map(|why| format!("its hook after_undrain failed: {why}"));
+            .map(|why| format!("hook after_undrain failed: {why}"));
         if let Some(why) = &why {
-            tracing::warn!(why, "not everybody knows that this node is back");
+            tracing::warn!(why, "failed to announce that this node is back in rotation");
         }
         *locked(&self.unheard) = why.map(|why| (Instant::now(), why));
     }
@@ -257,13 +257,12 @@ impl Local {
         for (name, check) in &checks {
             let asked = check.ask(&self.node, within.as_duration()).await;
             asked.map_err(|objection| match objection {
-                Objection::Failed(why) => (
-                    FailureKind::Lasting,
-                    format!("its check {name} says no: {why}"),
-                ),
+                Objection::Failed(why) => {
+                    (FailureKind::Lasting, format!("check {name} failed: {why}"))
+                }
                 Objection::Unknown(why) => (
                     FailureKind::Passing,
-                    format!("its check {name} gives no answer: {why}"),
+                    format!("check {name} returned no result: {why}"),
                 ),
             })?;
         }

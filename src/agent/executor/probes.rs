@@ -17,7 +17,7 @@ use crate::base::duration::Millis;
 use crate::fleet::observation::Database;
 use crate::fleet::view::{Remarks, Sample};
 
-const LOCKED: &str = "its program is locked until a plan starts it";
+const LOCKED: &str = "the binary is locked until a plan starts the database";
 
 impl Executor {
     /// `patience` is the database's time to answer.
@@ -56,8 +56,8 @@ impl Executor {
             detail: match (runs, managed.is_held) {
                 (true, _) => (!healthy).then_some(word.detail),
                 (false, _) if is_locked => Some(LOCKED.to_owned()),
-                (false, true) => Some(format!("it was stopped by {}", managed.name)),
-                (false, false) => Some("no database runs".to_owned()),
+                (false, true) => Some(format!("stopped through {}", managed.name)),
+                (false, false) => Some("no database process found".to_owned()),
             },
             serves_alone: self.adapter.serves_alone(),
             managed,
@@ -72,7 +72,7 @@ impl Executor {
     fn hidden(&self) -> String {
         let Places { install, port, .. } = &self.places;
         let path = install.program().display();
-        format!("a database answers, but no process of {path} is seen at port {port}")
+        format!("a database is responding, but no process running {path} was found on port {port}")
     }
 
     /// Whoever gives every host a wrong port must not take every database from its clients.
@@ -80,8 +80,8 @@ impl Executor {
         let port = self.places.port;
         let listens = off_runtime(move || proc::listens_elsewhere(pid, port)).await?;
         Some(format!(
-            "its process listens on port {listens}, and database.address says {port}: put that right in the \
-             configuration, and restart the daemon"
+            "the database listens on port {listens}, but `database.address` has port {port}; correct the \
+             configuration and restart the daemon"
         ))
     }
 
@@ -93,8 +93,7 @@ impl Executor {
 
     async fn health(&self, patience: Millis) -> HealthSample {
         let answered = timeout(patience.as_duration(), self.adapter.health()).await;
-        answered
-            .unwrap_or_else(|_| HealthSample::sick(format!("it did not answer within {patience}")))
+        answered.unwrap_or_else(|_| HealthSample::sick(format!("no response within {patience}")))
     }
 
     pub(super) async fn installed(&self) -> Result<Option<Digest>, Error> {

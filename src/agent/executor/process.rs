@@ -38,7 +38,7 @@ impl Executor {
             let life = self.process.start(*digest, with).await?;
             let running = Running::of(life, &self.digests).await?;
             running.ok_or_else(|| Error::StartFailed {
-                why: "it ended at once".to_owned(),
+                why: "the process exited immediately".to_owned(),
             })
         };
         let running = timeout(within.as_duration(), started)
@@ -50,7 +50,7 @@ impl Executor {
             let (found, wanted) = (running.digest.short(), digest.short());
             return Err(Failure::new(
                 FailureKind::Lasting,
-                format!("the database runs {found}, and {wanted} was to be started"),
+                format!("the database started with binary {found} instead of {wanted}"),
             ));
         }
         Ok(Gave::Started {

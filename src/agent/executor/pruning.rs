@@ -61,7 +61,7 @@ impl Executor {
             .is_some()
             && let Err(error) = discard(&self.places.install).await
         {
-            tracing::warn!(%error, "a release that is not wanted any more stays beside the installed one");
+            tracing::warn!(%error, "failed to remove an unused staged binary next to the install path");
         }
         let mut staged = needed.clone();
         staged.extend(self.offered());
@@ -76,8 +76,8 @@ impl Executor {
         });
         match pruned.await {
             Ok(0) => {}
-            Ok(count) => tracing::info!(count, "binaries that nothing needs any more were removed"),
-            Err(error) => tracing::warn!(%error, "old binaries cannot be removed"),
+            Ok(count) => tracing::info!(count, "removed unused binaries"),
+            Err(error) => tracing::warn!(%error, "failed to remove unused binaries"),
         }
     }
 }

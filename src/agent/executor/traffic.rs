@@ -45,7 +45,7 @@ impl Executor {
                 return Ok(Gave::Nothing);
             }
             if Instant::now() + CONNECTIONS_LOOK >= end {
-                let doing = format!("waiting for {connected} connections to end");
+                let doing = format!("waiting for {connected} connections to close");
                 return Err(timed_out(&doing, within));
             }
             sleep(CONNECTIONS_LOOK).await;
@@ -75,7 +75,7 @@ impl Executor {
         let asked = join_all(peers.iter().map(|peer| self.ask_peer(peer)));
         let answers = timeout(within.as_duration(), asked)
             .await
-            .map_err(|_| timed_out("asking the other databases", within))?;
+            .map_err(|_| timed_out("querying the peer databases", within))?;
         Ok(Gave::Peers(answers.into_iter().flatten().collect()))
     }
 

@@ -13,7 +13,7 @@ use crate::base::digest::Digest;
 use crate::plans::origins::archive_at;
 
 /// Such a release does not fit on a host that swaps directories.
-pub const PROGRAM_ALONE: &str = "database.release_link is set there, and this release is a program alone: roll an archive of its directory";
+pub const PROGRAM_ALONE: &str = "the host sets `database.release_link`, but this release is a single binary; roll an archive of the release directory";
 
 impl Executor {
     /// The archive that is to be unpacked here; `None`: the program is all that is put in place. An error says why this
@@ -28,12 +28,14 @@ impl Executor {
         }
         let archive = archive_at(url).ok_or(PROGRAM_ALONE)?;
         if signed.is_some_and(|signed| archive_at(&signed.url) != Some(archive)) {
-            return Err(format!("{archive} is not the archive that was signed"));
+            return Err(format!(
+                "archive {archive} does not match the signed archive"
+            ));
         }
         match self.writes_into_it().await {
             true => Err(
-                "the database's working directory lies in its release: what it writes there would stay behind. Start it \
-                 elsewhere, as with WorkingDirectory= of its unit"
+                "the database's working directory is inside the release directory, so an update would leave its files \
+                 behind; start it in another directory, for example with `WorkingDirectory=` in its unit"
                     .to_owned(),
             ),
             false => Ok(Some(archive)),
@@ -81,8 +83,8 @@ impl Executor {
             Err(error) => Err(Failure::new(
                 FailureKind::Lasting,
                 format!(
-                    "the directory of the release to go back to is not here any more ({error}): \
-                     `aegis-updates roll VERSION --allow-downgrade --url URL` brings it again"
+                    "the release directory to roll back to is no longer available on this host ({error}); fetch it again \
+                     with `aegis-updates roll VERSION --allow-downgrade --url URL`"
                 ),
             )),
         }

@@ -30,7 +30,7 @@ impl Turn<'_> {
             // A begun step is finished, and a node that is being put back is put back.
             Some(work) if work.is_bound() => None,
             Some(work) if self.holds_back(&work) => Some(self.put_back_for(Answer::Returned {
-                reason: format!("no commit was seen for {ISOLATED_AFTER}"),
+                reason: format!("the host saw no Raft commit for {ISOLATED_AFTER}"),
             })),
             _ => self.serve_alone(&probe),
         }

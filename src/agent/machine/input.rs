@@ -197,7 +197,7 @@ impl Applied {
 
 impl Failure {
     pub fn cancelled() -> Self {
-        Self::new(FailureKind::Cancelled, "ended before it was done")
+        Self::new(FailureKind::Cancelled, "cancelled before completion")
     }
 
     pub fn new(kind: FailureKind, detail: impl Into<String>) -> Self {

@@ -84,8 +84,7 @@ impl Memory {
         };
         if is_restless && probe.database.healthy {
             probe.database.healthy = false;
-            let why =
-                "it restarted by itself twice within a minute, and counts again after one without";
+            let why = "restarted unexpectedly twice within a minute; unhealthy until it stays up for one minute";
             probe.detail = Some(why.to_owned());
         }
         probe

@@ -158,7 +158,9 @@ impl Turn<'_> {
         }
         if self.elapsed(ask.first_ms) >= work.permit_wait_ms(kind) {
             let reason = ask.refused.or(ask.last_refused).unwrap_or_else(|| {
-                format!("no permit was granted and used within {PERMIT_WAIT}; no reason was given")
+                format!(
+                    "timed out after {PERMIT_WAIT} waiting for a usable permit; no reason was given"
+                )
             });
             return Permitted::Expired { reason };
         }

@@ -77,7 +77,7 @@ impl Turn<'_> {
             if !process.kept && !self.work().is_some_and(Work::is_drained) {
                 let (now, before) = (process.pid, before.pid);
                 changes.push(format!(
-                    "its database was restarted (process {now}, before {before})"
+                    "the database was restarted (PID changed from {before} to {now})"
                 ));
             }
         }
@@ -88,16 +88,14 @@ impl Turn<'_> {
                 && known.installed.is_none_or(|installed| installed == runs))
         {
             let (runs, ran) = (runs.short(), ran.short());
-            changes.push(format!("it runs the program {runs}, before {ran}"));
+            changes.push(format!("the running binary changed from {ran} to {runs}"));
         }
         if let (Some(lies), Some(lay)) = (seen.installed, known.installed)
             && lies != lay
         {
             self.ledger.foreign = Some(lies);
             let (lies, lay) = (lies.short(), lay.short());
-            changes.push(format!(
-                "the program {lies} was installed, in place of {lay}"
-            ));
+            changes.push(format!("the installed binary changed from {lay} to {lies}"));
         }
         let known = &mut self.ledger.known;
         known.process = probe.process.or(known.process);

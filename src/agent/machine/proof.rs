@@ -48,7 +48,9 @@ impl Turn<'_> {
             return self.enter(Step::Rejoining);
         }
         if self.crashes(work, probe) >= CRASHES_MAX {
-            let detail = format!("it restarted by itself {CRASHES_MAX} times while it was checked");
+            let detail = format!(
+                "the database restarted unexpectedly {CRASHES_MAX} times during verification"
+            );
             return self.fail(Step::Verifying, Class::HealthGateFailed, detail);
         }
         if self.memory.wrong_versions >= enough {
@@ -59,9 +61,7 @@ impl Turn<'_> {
                 .map(|binary| binary.version.as_str());
             let detail = match (probe.database.version.as_deref(), wanted) {
                 (Some(says), Some(wanted)) => {
-                    format!(
-                        "the database says that it is {says}, and this release was to be {wanted}"
-                    )
+                    format!("the database reports version {says}, but the plan expects {wanted}")
                 }
                 _ => probe.describe(),
             };
@@ -75,7 +75,7 @@ impl Turn<'_> {
                 Class::HealthGateFailed
             };
             let detail = format!(
-                "{}, {} after its start",
+                "{}, {} after it started",
                 probe.describe(),
                 told(deadlines.verify.0)
             );
@@ -110,8 +110,8 @@ impl Turn<'_> {
             }
             0 if late => {
                 let detail = match &work.failure {
-                    Some(failure) => format!("no peer could be asked: {}", failure.detail),
-                    None => "no other healthy database saw this one again".to_owned(),
+                    Some(failure) => format!("failed to query any peer: {}", failure.detail),
+                    None => "no healthy peer saw this database rejoin".to_owned(),
                 };
                 self.fail(Step::Rejoining, Class::RejoinFailed, detail)
             }
@@ -210,7 +210,9 @@ impl Turn<'_> {
         if healthy_ms.is_none_or(|healthy_ms| healthy_ms < soak.0) {
             let longest = deadlines.soaking_max();
             if self.elapsed(work.since_ms) >= longest.0 {
-                let detail = format!("within {longest} it was healthy only in between");
+                let detail = format!(
+                    "the database did not stay healthy for a full soak period within {longest}"
+                );
                 return self.fail(Step::Soaking, Class::HealthGateFailed, detail);
             }
             return Flow::Wait;
@@ -258,7 +260,10 @@ impl Turn<'_> {
         let grace = work.intent.deadlines.health_grace;
         let since = self.memory.unhealthy_since_ms?;
         let sick = self.elapsed(since) > grace.0 && self.elapsed(probe.at_ms) <= HEALTH_AGE_MAX.0;
-        let detail = format!("for longer than {grace}: {}", probe.describe());
+        let detail = format!(
+            "health checks failed for longer than {grace}: {}",
+            probe.describe()
+        );
         sick.then(|| self.fail(step, Class::HealthGateFailed, detail))
     }
 }

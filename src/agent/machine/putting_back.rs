@@ -146,7 +146,10 @@ impl Turn<'_> {
                 };
                 let found = already(&work.intent, &probe);
                 Some(found.unwrap_or_else(|| Answer::Returned {
-                    reason: format!("it fell ill while it was put back: {}", probe.describe()),
+                    reason: format!(
+                        "the node became unhealthy while returning to rotation: {}",
+                        probe.describe()
+                    ),
                 }))
             }
             answer => answer.cloned(),

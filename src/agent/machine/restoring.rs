@@ -103,20 +103,20 @@ impl Turn<'_> {
             }
             (Some((_, digest)), Ok(_)) => {
                 format!(
-                    "put {} back, the last binary that served, and started it",
+                    "restored the last good binary ({}) and started it",
                     digest.short()
                 )
             }
-            (None, Ok(_)) => "started what was installed".to_owned(),
+            (None, Ok(_)) => "started the installed binary".to_owned(),
             (Some(_), Err(failure)) => {
                 format!(
-                    "could not put the last good binary back: {}: {}",
+                    "failed to restore the last good binary: {}: {}",
                     act.name(),
                     failure.detail
                 )
             }
             (None, Err(failure)) => {
-                format!("could not start what was installed: {}", failure.detail)
+                format!("failed to start the installed binary: {}", failure.detail)
             }
         };
         if restoring.is_some() {
@@ -125,10 +125,10 @@ impl Turn<'_> {
         // What somebody else changed is told anew where it is no longer as it was told.
         self.report(Report::Noticed(match self.is_isolated() {
             true => Notice::ActedIsolated {
-                detail: format!("without quorum this host {did}"),
+                detail: format!("while it had no quorum, this host {did}"),
             },
             false => Notice::ExternalChange {
-                detail: format!("somebody installed what does not serve; this host {did}"),
+                detail: format!("a binary installed outside aegis-updates did not become healthy; this host {did}"),
             },
         }));
     }

@@ -67,10 +67,11 @@ impl Turn<'_> {
             let name =
                 |digest: Option<Digest>| digest.map_or("no file".to_owned(), |it| it.short());
             let detail = format!(
-                "drift: {} is installed and {} runs; `aegis-updates node accept` takes the installed file, \
-                 --allow-drift replaces it",
+                "drift: {} is installed but {} is running; run `aegis-updates node accept {}` to accept the \
+                 installed binary, or add `--allow-drift` to replace it",
                 name(seen.installed),
-                name(seen.digest)
+                name(seen.digest),
+                self.ledger.node
             );
             return self.fail(Step::Staging, Class::StagingFailed, detail);
         }
@@ -79,19 +80,19 @@ impl Turn<'_> {
         let forward = work.intent.restart || !goes_back;
         if probe.managed.is_held && probe.process.is_none() && forward {
             let detail = format!(
-                "somebody stopped the database with {}: start it there, or leave this node out",
+                "the database was stopped through {}; start it there, or exclude this node from the plan",
                 probe.managed.name
             );
             return self.fail(Step::Staging, Class::StagingFailed, detail);
         }
         if let Some(drift) = probe.managed.drift.as_ref().filter(|_| !allow_drift) {
-            let detail = format!("{drift}; put that right, or add --allow-drift");
+            let detail = format!("{drift}; fix this or add `--allow-drift`");
             return self.fail(Step::Staging, Class::StagingFailed, detail);
         }
         let Some(rollback_target) = probe.healthy_binary().or_else(|| self.ledger.good.clone())
         else {
             let detail = format!(
-                "there is nothing to go back to: {}, and it was never seen healthy",
+                "no binary to roll back to: {} and has never been seen healthy",
                 probe.describe()
             );
             return self.fail(Step::Staging, Class::StagingFailed, detail);
@@ -114,7 +115,10 @@ impl Turn<'_> {
             return self.put_back_for(Answer::AlreadyThere);
         }
         if seen.healthy && seen.digest == Some(target.digest) {
-            let detail = format!("it runs this binary already, but {}", probe.describe());
+            let detail = format!(
+                "the node already runs this binary, but {}",
+                probe.describe()
+            );
             return self.fail(Step::Staging, Class::VersionMismatch, detail);
         }
         self.change(|work| work.part = PREFLIGHT);
@@ -143,7 +147,7 @@ impl Turn<'_> {
             return Flow::Again;
         }
         if left == 0 {
-            let failure = Failure::new(FailureKind::TimedOut, "staging took too long");
+            let failure = Failure::new(FailureKind::TimedOut, "staging timed out");
             return self.fail_act(Step::Staging, Class::StagingFailed, &failure);
         }
         let timeout = Millis(left);

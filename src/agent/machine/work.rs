@@ -68,7 +68,8 @@ impl Turn<'_> {
         if let Goal::Rollback { target, .. } = &work.intent.goal
             && self.costs_writes(target.digest)
         {
-            let detail = "going back would give up what clients wrote here since the update";
+            let detail =
+                "a rollback would discard data that clients wrote to this node since the update";
             return self.fail(Step::Draining, Class::ApplyFailed, detail);
         }
         if !work.goes_back()
@@ -151,7 +152,7 @@ impl Turn<'_> {
         if let (Effect::Start { digest: wanted, .. }, Gave::Started { digest, .. }) = (act, gave)
             && wanted != digest
         {
-            let detail = format!("the new process runs {digest} instead of {wanted}");
+            let detail = format!("the new process is running binary {digest} instead of {wanted}");
             self.change(|work| {
                 work.tries = u32::MAX;
                 work.failure = Some(Failure::new(FailureKind::Lasting, detail));
@@ -186,7 +187,7 @@ impl Turn<'_> {
         // One whose restore failed was not started.
         let asks = asks && self.ledger.unrestored.is_none();
         match log.filter(|log| asks && !log.is_empty()) {
-            Some(log) => format!("{detail}; its log: {log}"),
+            Some(log) => format!("{detail}; database log: {log}"),
             None => detail,
         }
     }

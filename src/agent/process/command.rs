@@ -20,8 +20,8 @@ pub struct Command {
 }
 
 const STOPPED: i32 = 3;
-const NO_STOP: &str = "with manager = \"command\" the database cannot be kept down, as a release needs that changes the \
-                       form of its data";
+const NO_STOP: &str = "`manager = \"command\"` cannot keep the database stopped, which is required for a release that \
+                       changes the data format";
 
 impl Command {
     fn of(words: &[String]) -> tokio::process::Command {

@@ -12,7 +12,7 @@ pub enum Error {
     #[error(transparent)]
     Io(files::Error),
     #[error(
-        "no run-database process answers in {}; its log there says why",
+        "the supervisor (run-database) in {} is not responding; see its log in that directory",
         .data_dir.display()
     )]
     NoSupervisor {
@@ -20,20 +20,20 @@ pub enum Error {
         source: io::Error,
     },
     #[error(
-        "the database still runs {timeout:?} after SIGTERM; it goes on stopping and was not killed"
+        "the database is still running {timeout:?} after SIGTERM; it was not killed and is still shutting down"
     )]
     StillStopping { timeout: Duration },
-    #[error("the database was not started: {why}")]
+    #[error("refused to start the database: {why}")]
     NotAllowed { why: String },
-    #[error("the database was not started: {why}")]
+    #[error("failed to start the database: {why}")]
     StartFailed { why: String },
     /// The database's own process manager does not do, or does not know, what it should.
     #[error("{manager}: {why}")]
     Manager { manager: String, why: String },
     /// It is never touched and never duplicated.
     #[error(
-        "port {port} is held by {}, and `database.install_path` names {}: if that is the database, configure \
-         the path that it runs, else the port of the right one; nothing was touched",
+        "port {port} is in use by {}, but `database.install_path` is {}; nothing was changed. If that process is \
+         the database, configure the path of its binary. Otherwise, configure the correct port",
         holder(.pid, .executable),
         .install_path.display()
     )]
@@ -65,6 +65,6 @@ fn holder(pid: &Option<u32>, executable: &Option<PathBuf>) -> String {
     match (pid, executable) {
         (Some(pid), Some(path)) => format!("process {pid} ({})", path.display()),
         (Some(pid), None) => format!("process {pid}"),
-        (None, _) => "a process that this user may not look into".to_owned(),
+        (None, _) => "a process that this user cannot inspect".to_owned(),
     }
 }

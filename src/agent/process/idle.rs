@@ -67,7 +67,11 @@ fn dump(family: AddressFamily, each: &mut dyn FnMut(u16, u64, &[u8])) -> io::Res
         while let Some((message, kind, after)) = next_message(rest) {
             match kind {
                 DONE => return Ok(()),
-                ERROR => return Err(io::Error::other("the kernel has no socket diagnostics")),
+                ERROR => {
+                    return Err(io::Error::other(
+                        "the kernel does not support socket diagnostics",
+                    ));
+                }
                 _ => read(message, each),
             }
             rest = after;

@@ -89,8 +89,8 @@ impl Launch {
         let mut all = Vec::new();
         let (runs, asked) = (options(&self.arguments), options(&wanted.arguments));
         for (words, some, others) in [
-            ("it runs with", &runs, &asked),
-            ("configured is", &asked, &runs),
+            ("running with", &runs, &asked),
+            ("configured with", &asked, &runs),
         ] {
             let only = some.iter().filter(|option| !others.contains(option));
             let only: Vec<_> = only.map(Opt::to_string).collect();
@@ -106,19 +106,23 @@ impl Launch {
             .collect();
         if !names.is_empty() {
             let names = names.into_iter().collect::<Vec<_>>().join(", ");
-            all.push(format!("other values in its environment: {names}"));
+            all.push(format!("environment variables differ: {names}"));
         }
         let asked = wanted.working_dir.canonicalize();
         let asked = asked.unwrap_or_else(|_| wanted.working_dir.clone());
         if self.working_dir != asked {
             let (runs, asked) = (self.working_dir.display(), asked.display());
-            all.push(format!("it runs in {runs}, configured is {asked}"));
+            all.push(format!(
+                "running in {runs} instead of the configured {asked}"
+            ));
         }
         let user = |launch: &Self| launch.owner.as_ref().map(|owner| owner.user);
         if let (Some(runs), Some(asked)) = (user(self), user(wanted).or_else(own_user))
             && runs != asked
         {
-            all.push(format!("it runs as user {runs}, configured is {asked}"));
+            all.push(format!(
+                "running as user {runs} instead of the configured user {asked}"
+            ));
         }
         (!all.is_empty()).then(|| all.join("; "))
     }
@@ -212,11 +216,11 @@ mod tests {
         let other = launch("-p 9092 --data-dir /a --password horse", &[("X", "2")]);
         let said = runs.differs_from(&other).unwrap();
         assert!(
-            said.contains("it runs with `-p 9091` `-v`; configured is `-p 9092`"),
+            said.contains("running with `-p 9091` `-v`; configured with `-p 9092`"),
             "{said}"
         );
         assert!(
-            said.ends_with("other values in its environment: X") && !said.contains("horse"),
+            said.ends_with("environment variables differ: X") && !said.contains("horse"),
             "{said}"
         );
     }

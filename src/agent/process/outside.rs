@@ -170,7 +170,7 @@ impl Outside {
                     let waits = state == State::Waits && begun.elapsed() < WAITS_MAX;
                     if state != State::Up && !waits {
                         if is_told && state == State::GaveUp {
-                            let why = format!("{} gave up", self.unit.name());
+                            let why = format!("{} stopped trying to restart it", self.unit.name());
                             return Err(Error::StartFailed { why });
                         }
                         if !is_told {
@@ -282,7 +282,7 @@ pub async fn run(manager: &str, command: Command) -> Result<String, Error> {
     let said = String::from_utf8_lossy(&output.stderr);
     Err(Error::Manager {
         manager: manager.to_owned(),
-        why: format!("`{program}` ended with {status}: {}", said.trim()),
+        why: format!("`{program}` failed ({status}): {}", said.trim()),
     })
 }
 
@@ -296,6 +296,6 @@ pub async fn ended(manager: &str, mut command: Command) -> Result<Output, Error>
     let program = command.as_std().get_program().display();
     timeout(ANSWER_MAX, output)
         .await
-        .map_err(|_| failed(format!("`{program}` gave no answer within {ANSWER_MAX:?}")))?
-        .map_err(|error| failed(format!("`{program}` cannot be run: {error}")))
+        .map_err(|_| failed(format!("`{program}` timed out after {ANSWER_MAX:?}")))?
+        .map_err(|error| failed(format!("failed to run `{program}`: {error}")))
 }

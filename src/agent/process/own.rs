@@ -87,7 +87,10 @@ impl ProcessManager for Own {
                 .await?;
             let status = done(reply, Duration::ZERO)?;
             status.database.ok_or_else(|| Error::StartFailed {
-                why: format!("it ended at once; {} says why", self.settings.log.display()),
+                why: format!(
+                    "the process exited immediately; see {}",
+                    self.settings.log.display()
+                ),
             })
         })
     }
@@ -105,7 +108,7 @@ impl ProcessManager for Own {
             }
             let pid = self.ensure_supervisor().await?.supervisor_pid;
             Ok(Some(format!(
-                "found no supervisor of the database: process {pid} looks after it now"
+                "found no database supervisor and started a new one (PID {pid})"
             )))
         })
     }
@@ -123,8 +126,7 @@ impl ProcessManager for Own {
                 Some(Configured::Otherwise { how }) => (Some(how), None),
                 Some(Configured::AsItRuns) | None => (None, None),
             };
-            let unreadable =
-                unreadable.map(|why| format!("its configuration cannot be used: {why}"));
+            let unreadable = unreadable.map(|why| format!("invalid configuration: {why}"));
             let is_ours = status.as_ref().is_some_and(|status| status.is_ours);
             Managed {
                 name: "its own supervisor".to_owned(),
@@ -132,7 +134,7 @@ impl ProcessManager for Own {
                 drift: unreadable.or_else(|| {
                     let difference = difference.clone().filter(|_| !is_ours)?;
                     Some(format!(
-                        "other hands started the database, not as configured: {difference}"
+                        "the database was started outside aegis-updates and does not match its configuration: {difference}"
                     ))
                 }),
                 pending: difference.filter(|_| is_ours),

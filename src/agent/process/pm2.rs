@@ -66,14 +66,14 @@ impl Pm2 {
         let running = files::off_runtime(move || running(&home)).await;
         let Some(running) = running else {
             return Err(self.failed(format!(
-                "no PM2 runs in {}: `pm2 resurrect` starts it, and what was saved there",
+                "PM2 is not running in {}; run `pm2 resurrect` to start it with its saved processes",
                 self.home.display()
             )));
         };
         let program = running.program().ok_or_else(|| {
             let path = &running.path;
             self.failed(format!(
-                "there is no `pm2` on the PATH of its own process ({path}): put it there, as in `ln -s \"$(command -v \
+                "`pm2` was not found on the PM2 daemon's PATH ({path}); add it, for example with `ln -s \"$(command -v \
                  pm2)\" /usr/local/bin/pm2`"
             ))
         })?;
@@ -104,11 +104,11 @@ impl Pm2 {
         let list = said.find("[{").or_else(|| said.find("[]"));
         let list = list.and_then(|at| said.get(at..)).unwrap_or_default();
         let all: Vec<Listed> = serde_json::from_str(list.trim())
-            .map_err(|error| self.failed(format!("its list is not understood: {error}")))?;
+            .map_err(|error| self.failed(format!("failed to parse the process list: {error}")))?;
         let mut named = all.into_iter().filter(|listed| listed.name == self.name);
         match (named.next(), named.next()) {
             (Some(only), None) => Ok(only.seen()),
-            (None, _) => Err(self.failed("it knows no process of this name".to_owned())),
+            (None, _) => Err(self.failed("no process has this name".to_owned())),
             (Some(_), Some(_)) => Err(self.failed("several processes have this name".to_owned())),
         }
     }
@@ -139,17 +139,17 @@ impl Listed {
         let name = &self.name;
         let no_stop = kills.then(|| {
             format!(
-                "PM2 would kill it in the middle of a save: `pm2 restart {name} --kill-timeout {STOP_LEAST_MS}`"
+                "PM2 could kill the database while it is saving data; run `pm2 restart {name} --kill-timeout {STOP_LEAST_MS}`"
             )
         });
         let drift = match (watches, kills && !autorestart) {
             (true, _) => Some(format!(
-                "PM2 watches its files and would restart it at the moment of the swap: `pm2 restart {name} --watch` \
-                 turns that off"
+                "PM2 watches the database's files and would restart it as soon as the binary is replaced; run \
+                 `pm2 restart {name} --watch` to turn watching off"
             )),
             (_, true) => Some(format!(
-                "PM2 does not restart it by itself, and would kill it in the middle of a save: start it with \
-                 autorestart, or `pm2 restart {name} --kill-timeout {STOP_LEAST_MS}`"
+                "PM2 does not restart the database automatically and could kill it while it is saving data; enable \
+                 autorestart, or run `pm2 restart {name} --kill-timeout {STOP_LEAST_MS}`"
             )),
             _ => None,
         };
@@ -238,8 +238,8 @@ impl Unit for Pm2 {
         let orphaned = !above.any(is_pm2);
         orphaned.then(|| {
             format!(
-                "the PM2 that started the database (process {pid}) is gone, and writes may be lost: stop process {pid}, \
-                 then `pm2 resurrect`"
+                "the PM2 daemon that started the database (PID {pid}) has exited, and writes may be lost; stop process \
+                 {pid}, then run `pm2 resurrect`"
             )
         })
     }

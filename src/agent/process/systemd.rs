@@ -46,13 +46,13 @@ impl Systemd {
             Some("loaded") => Ok(known),
             Some("masked") => Err(Error::Manager {
                 manager: self.name(),
-                why: format!("it is masked: `systemctl unmask {}`", self.unit),
+                why: format!("the unit is masked; run `systemctl unmask {}`", self.unit),
             }),
             state => Err(Error::Manager {
                 manager: self.name(),
                 why: format!(
-                    "there is no such unit ({}): `database.unit` names it",
-                    state.unwrap_or("no answer")
+                    "unit not found ({}); check `database.unit`",
+                    state.unwrap_or("no load state reported")
                 ),
             }),
         }
@@ -75,11 +75,11 @@ fn otherwise(runs: &[String], starts: &str) -> String {
     };
     match (only(&starts, &runs), only(&runs, &starts)) {
         (more, less) if more.is_empty() && less.is_empty() => {
-            "with its arguments in another order".to_owned()
+            "with its arguments in a different order".to_owned()
         }
-        (more, less) if less.is_empty() => format!("with `{more}` besides"),
+        (more, less) if less.is_empty() => format!("with the additional arguments `{more}`"),
         (more, less) if more.is_empty() => format!("without `{less}`"),
-        (more, less) => format!("with `{more}` in place of `{less}`"),
+        (more, less) => format!("with `{more}` instead of `{less}`"),
     }
 }
 
@@ -104,16 +104,16 @@ fn seen(
     let no_stop = kills.then(|| {
         let after = of("TimeoutStopUSec");
         format!(
-            "systemd would kill the database {after} after a stop begins, in the middle of a save: set TimeoutStopSec=300 \
-             in {unit}"
+            "systemd would kill the database {after} into a shutdown, possibly while it is saving data; edit {unit} \
+             and set TimeoutStopSec=300"
         )
     });
     let drift = match argv(of("ExecStart")).zip(runs) {
         _ if !restarts && kills => no_stop
             .as_ref()
-            .map(|why| format!("{why}, or Restart=always")),
+            .map(|why| format!("{why} or Restart=always")),
         Some((starts, runs)) if starts != runs.join(" ") => Some(format!(
-            "{unit} would start it {}, which no rollback undoes",
+            "{unit} would restart the database {}, which a rollback cannot undo",
             otherwise(&runs, &starts)
         )),
         // What stands in its files comes before what stands in the unit.
@@ -123,7 +123,7 @@ fn seen(
             .filter(|names| !names.is_empty())
             .map(|names| {
                 format!(
-                    "{unit} would start it with other values of `{names}`, which no rollback undoes"
+                    "{unit} would restart the database with different values for `{names}`, which a rollback cannot undo"
                 )
             }),
     };
@@ -271,9 +271,9 @@ mod tests {
             None
         );
         let drift = with("A=2 C=3").unwrap();
-        assert!(drift.contains("other values of `A`, `C`"), "{drift}");
+        assert!(drift.contains("different values for `A`, `C`"), "{drift}");
         let drift = of(runs, "/x/db --port 2").drift.unwrap();
-        assert!(drift.contains("with `1` in place of `2`"), "{drift}");
+        assert!(drift.contains("with `1` instead of `2`"), "{drift}");
         let never = runs.replace("always", "no");
         let drift = of(&never, "/x/db --port 1").drift.unwrap();
         assert!(drift.contains("TimeoutStopSec=300"), "{drift}");

@@ -49,7 +49,7 @@ impl Database {
             .envs(&launch.environment)
             .current_dir(&launch.working_dir)
             .stdin(Stdio::null())
-            .stdout(log.try_clone().map_err(failed("share the log with"))?)
+            .stdout(log.try_clone().map_err(failed("redirect the output of"))?)
             .stderr(log)
             .kill_on_drop(false);
         session::own_session(&mut command, launch.limits, launch.owner.as_ref());

@@ -136,10 +136,10 @@ impl Keeper {
     async fn end(&mut self) {
         if let Some(database) = &mut self.database {
             if let Err(error) = database.terminate() {
-                tracing::error!(%error, "the database cannot be told to stop");
+                tracing::error!(%error, "failed to send SIGTERM to the database");
             }
             let exit = database.ended().await;
-            tracing::info!(?exit, "the database ended");
+            tracing::info!(?exit, "database exited");
             self.set_database(None).await;
         }
     }
@@ -224,7 +224,7 @@ impl Keeper {
         };
         self.start_at = None;
         if let Err(error) = database.terminate() {
-            tracing::error!(%error, "the database cannot be told to stop");
+            tracing::error!(%error, "failed to send SIGTERM to the database");
         }
         let timeout = Duration::from_millis(timeout_ms);
         // A timeout beyond what the clock can hold is no timeout; a year serves as well.
@@ -234,7 +234,7 @@ impl Keeper {
     }
 
     async fn database_ended(&mut self, exit: Exit) {
-        tracing::info!(?exit, "the database ended");
+        tracing::info!(?exit, "database exited");
         self.database = None;
         self.set_database(None).await;
         let lived = Duration::from_millis(exit.lived_ms);
@@ -264,7 +264,7 @@ impl Keeper {
             && let Some(database) = &self.database
             && let Err(error) = database.kill()
         {
-            tracing::error!(%error, "the database cannot be killed");
+            tracing::error!(%error, "failed to kill the database");
         }
         for (_, reply) in late {
             self.answer(reply, Outcome::StillStopping);
@@ -272,7 +272,9 @@ impl Keeper {
         if self.start_at.is_some_and(|start| start <= now) && self.database.is_none() {
             self.restarts += u64::from(self.last_exit.is_some());
             if self.note.desired == Desired::Down {
-                tracing::warn!("nobody asked for the database since it was stopped: it is started");
+                tracing::warn!(
+                    "no start request arrived after the database was stopped; starting it automatically"
+                );
                 self.desire(Desired::Up).await;
             }
             self.start(None).await;
@@ -294,7 +296,7 @@ impl Keeper {
             },
         };
         if let Outcome::NotAllowed { why } | Outcome::StartFailed { why } = &outcome {
-            tracing::error!(%why, "the database was not started");
+            tracing::error!(%why, "failed to start the database");
             self.problem = Some(why.clone());
             let now = Instant::now();
             self.start_at = Some(now + self.backoff.failed(now, Duration::ZERO));
@@ -312,7 +314,7 @@ impl Keeper {
         let looked = files::off_runtime(move || {
             let allowed = note::allowed(&settings.data_dir).map_err(|error| {
                 format!(
-                    "{error} ({}): start the daemon, which writes it again",
+                    "{error}: {}; start the daemon to recreate the file",
                     error.source
                 )
             })?;
@@ -333,7 +335,7 @@ impl Keeper {
                         });
                     }
                     format!(
-                        "{} has the SHA-256 {found}, which no plan put there",
+                        "{} (SHA-256 {found}) was not installed by a plan",
                         path.display()
                     )
                 }
@@ -346,12 +348,13 @@ impl Keeper {
                     path,
                     digest,
                     instead: Some(format!(
-                        "{why}: the last good binary ({}) runs instead; `aegis-updates node accept` takes the installed one",
+                        "{why}; running the last good binary ({}) instead. To accept the installed binary, run \
+                         `aegis-updates node accept NODE`",
                         digest.short()
                     )),
                 }),
                 None => Err(format!(
-                    "{why}: put the right file there, or let `aegis-updates node accept` say that this one is right"
+                    "{why}; install the correct binary, or accept this one with `aegis-updates node accept NODE`"
                 )),
             }
         });
@@ -370,7 +373,9 @@ impl Keeper {
         let read = Arc::clone(&self.read);
         match files::off_runtime(move || read()).await {
             Ok(settings) => self.settings = settings,
-            Err(why) => tracing::error!(%why, "the settings as they were before are used"),
+            Err(why) => {
+                tracing::error!(%why, "failed to reload the configuration; using the previous settings")
+            }
         }
         let mut launch = self.settings.launch();
         // Never fewer than the process had that is replaced.
@@ -399,12 +404,12 @@ impl Keeper {
         {
             let _ = database.kill();
             return Err(format!(
-                "another binary ({runs}) was put in place during the start"
+                "the binary was replaced with {runs} while the database was starting"
             ));
         }
         let digest = program.digest;
         match &program.instead {
-            None => tracing::info!(pid, %digest, "the database was started"),
+            None => tracing::info!(pid, %digest, "database started"),
             Some(why) => tracing::error!(pid, %digest, "{why}"),
         }
         self.note.started = Some(database.life);
@@ -430,7 +435,7 @@ impl Keeper {
             .err()
             .map(|error| format!("{error}: {}", error.source));
         if let Some(problem) = problem.as_ref().filter(|_| problem != self.log_problem) {
-            tracing::warn!(problem, "the database's log is not rotated");
+            tracing::warn!(problem, "failed to rotate the database log");
         }
         self.log_problem = problem;
     }

@@ -19,7 +19,7 @@ pub fn open(path: &Path) -> Result<File, Error> {
     let _ = path.parent().map(fs::create_dir_all);
     let log = OpenOptions::new().create(true).append(true).open(path);
     log.or_else(|error| {
-        tracing::error!(%error, path = %path.display(), "the log cannot be opened: until the next start all output is lost");
+        tracing::error!(%error, path = %path.display(), "failed to open the log file; output is discarded until the next start");
         OpenOptions::new().write(true).open(NOWHERE)
     })
     .map_err(at("open", NOWHERE.as_ref()))
@@ -53,7 +53,7 @@ pub fn rotate(path: &Path, size_max: u64, kept: u32) -> Result<bool, Error> {
         .write(true)
         .open(path)
         .and_then(|file| file.set_len(0))
-        .map_err(at("empty the log", path))?;
+        .map_err(at("truncate the log", path))?;
     copied.map(|_| true)
 }
 

@@ -40,7 +40,7 @@ const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 pub enum Error {
     #[error(transparent)]
     Io(files::Error),
-    #[error("another run-database process serves this data directory already")]
+    #[error("another supervisor (run-database) is already running for this data directory")]
     AlreadyRunning,
 }
 
@@ -50,7 +50,8 @@ pub async fn run(settings: Settings, read: Read) -> Result<(), Error> {
     // A service manager or a shell may have made this process a leader already; that serves as well.
     let _ = rustix::process::setsid();
     let signals = |kind| {
-        signal(kind).map_err(|error| Error::Io(at("listen for signals in", Path::new("/"))(error)))
+        signal(kind)
+            .map_err(|error| Error::Io(at("install signal handlers in", Path::new("/"))(error)))
     };
     // Listening is what keeps a hangup from ending this process; nobody reads it.
     let _hangup = signals(SignalKind::hangup())?;
@@ -81,17 +82,17 @@ pub async fn run(settings: Settings, read: Read) -> Result<(), Error> {
     let newer = tokio::select! {
         newer = kept => newer,
         () = removed(&lock, &directory) => {
-            tracing::warn!("the data directory is gone: this host joined anew, or was left");
+            tracing::warn!("the data directory was removed; this host has rejoined or left the cluster");
             None
         }
     };
     if let Some(program) = newer {
-        tracing::info!("going on as the program that was installed since");
+        tracing::info!("re-executing the supervisor with the newly installed aegis-updates binary");
         let error = renewal::go_on_as(&program);
         // The daemon makes another.
-        tracing::error!(%error, program = %program.display(), "it cannot be started");
+        tracing::error!(%error, program = %program.display(), "failed to re-execute the supervisor");
     }
-    tracing::info!(database_runs_on = !foreground, "ending");
+    tracing::info!(database_runs_on = !foreground, "supervisor exiting");
     server.abort();
     Ok(())
 }

@@ -74,7 +74,7 @@ impl Note {
         };
         if !note.database.is_some_and(Life::is_running) {
             note.database =
-                find(settings).map_err(at("look for processes in", Path::new("/proc")))?;
+                find(settings).map_err(at("list the processes in", Path::new("/proc")))?;
         }
         Ok(note)
     }

@@ -35,7 +35,9 @@ impl Notebook {
         self.newest.send_replace((number, note));
         let tried = self.tried.wait_for(|tried| *tried >= number);
         if timeout(PATIENCE, tried).await.is_err() {
-            tracing::warn!("the disk is slow: the database is looked after all the same");
+            tracing::warn!(
+                "writing the supervisor state is slow; continuing without waiting for it"
+            );
         }
     }
 }
@@ -52,9 +54,9 @@ async fn keep(path: PathBuf, mut todo: watch::Receiver<(u64, Note)>, tried: watc
             Err(error) if !failed => tracing::error!(
                 %error,
                 source = %error.source,
-                "what runs is known in memory only, until it can be written"
+                "failed to write the supervisor state; keeping it in memory until a write succeeds"
             ),
-            Ok(()) if failed => tracing::info!("what runs is written down again"),
+            Ok(()) if failed => tracing::info!("writing the supervisor state succeeded again"),
             _ => {}
         }
         failed = written.is_err();

@@ -42,7 +42,7 @@ pub async fn serve(data_dir: PathBuf, commands: mpsc::Sender<Command>) {
                 continue;
             }
             Err(error) if !failed => {
-                tracing::error!(%error, path = %path.display(), "the daemon cannot reach this process");
+                tracing::error!(%error, path = %path.display(), "failed to listen on the control socket; the daemon cannot reach the supervisor");
             }
             Err(_) => {}
         }
@@ -83,7 +83,7 @@ async fn accept(
                     });
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "the control socket could not accept a connection");
+                    tracing::warn!(%error, "failed to accept a connection on the control socket");
                     sleep(Duration::from_millis(100)).await;
                 }
             },

@@ -38,7 +38,7 @@ pub fn metadata(copy: &Path) -> Made<BTreeMap<String, String>> {
     }
     if copy.is_dir() {
         return Err(format!(
-            "{shown} holds no release repository: name the directory in which `metadata` and `targets` lie"
+            "{shown} is not a release repository; specify the directory that contains `metadata` and `targets`"
         ));
     }
     let file = File::open(copy).map_err(|error| format!("{shown}: {error}"))?;
@@ -52,7 +52,7 @@ pub fn metadata(copy: &Path) -> Made<BTreeMap<String, String>> {
     read.map_err(|error| format!("{shown}: {error}"))?;
     if files.is_empty() {
         return Err(format!(
-            "{shown} holds no release repository: pack the directory with `metadata` and `targets` in it"
+            "{shown} is not a release repository; the archive must contain the `metadata` and `targets` directories"
         ));
     }
     let names = newest(files.keys().cloned());
@@ -90,7 +90,7 @@ pub fn files(copy: &Path) -> Made<BTreeSet<Digest>> {
 pub async fn pack(repository: &Path, version: &Version, out: &Path) -> Made<()> {
     if out.exists() {
         return Err(format!(
-            "{} is there already: name another file",
+            "{} already exists; choose another file name",
             out.display()
         ));
     }
@@ -107,7 +107,8 @@ pub async fn pack(repository: &Path, version: &Version, out: &Path) -> Made<()> 
     for name in metadata.chain(targets) {
         let path = repository.join(&name);
         let added = packed.append_path_with_name(&path, &name);
-        added.map_err(|error| format!("{} cannot be packed: {error}", path.display()))?;
+        added
+            .map_err(|error| format!("failed to add {} to the archive: {error}", path.display()))?;
     }
     let ended = packed.into_inner().and_then(GzEncoder::finish);
     ended
@@ -130,7 +131,7 @@ fn text(bytes: &mut dyn Read) -> io::Result<String> {
     bytes.take(most + 1).read_to_string(&mut text)?;
     match text.len() > METADATA_SIZE_MAX {
         true => Err(io::Error::other(
-            "its metadata is larger than a cluster keeps",
+            "the repository metadata exceeds the cluster's size limit",
         )),
         false => Ok(text),
     }
@@ -181,7 +182,7 @@ mod tests {
         assert!(
             metadata(&other)
                 .unwrap_err()
-                .contains("no release repository")
+                .contains("not a release repository")
         );
     }
 }

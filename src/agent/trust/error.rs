@@ -12,17 +12,18 @@ pub enum Error {
     #[error(transparent)]
     Kept(disk::Error),
     #[error(
-        "this host runs signed releases only, and the cluster trusts no repository any more: `aegis-updates release trust`"
+        "this host requires signed releases, but the cluster no longer trusts any repository; run \
+         `aegis-updates release trust ROOT --at URL`"
     )]
     NoRepository,
     #[error(
-        "the release repository {url} is not the one that this host's join token names: join it anew with a new token, \
-         where the other one is right"
+        "the release repository {url} does not match the one in this host's join token; if the cluster's \
+         repository is correct, rejoin this host with a new token"
     )]
     OtherRoot { url: String },
-    #[error("this host reads no release repository: {0}")]
+    #[error("this host cannot read the release repository: {0}")]
     Unread(String),
-    #[error("no release of {url} can be trusted now: {why}")]
+    #[error("failed to verify the release repository {url}: {why}")]
     Untrusted {
         url: String,
         why: String,
@@ -31,36 +32,37 @@ pub enum Error {
     },
     /// Whoever shows old metadata hides what came after it.
     #[error(
-        "the {role} metadata of {url} ended on {at}: whoever publishes it renews it with `aegis-updates release renew`"
+        "the {role} metadata of {url} expired on {at}; the publisher must renew it with \
+         `aegis-updates release renew DIRECTORY --key KEY`"
     )]
     Expired {
         url: String,
         role: RoleType,
         at: String,
     },
-    #[error("{digest} is no signed release of {url}")]
+    #[error("{digest} is not a signed release in {url}")]
     Unsigned { digest: Digest, url: String },
-    #[error("the signed release is {signed}, and {asked} was asked for")]
+    #[error("the release is signed as version {signed}, but {asked} was requested")]
     OtherVersion { signed: Version, asked: String },
-    #[error("{version} was revoked by whoever signed it: {why}")]
+    #[error("{version} was revoked by its publisher: {why}")]
     Revoked { version: Version, why: String },
     #[error(
-        "{version} can be put in place of {from} and newer, and {running} runs: roll {from} first"
+        "{version} can only be installed over {from} or newer, but {running} is running; roll {from} first"
     )]
     TooFar {
         version: Version,
         from: Version,
         running: String,
     },
-    #[error("{by} takes the place of {version}, says whoever signed them")]
+    #[error("the publisher has superseded {version} with {by}")]
     Superseded { version: Version, by: Version },
     #[error("{version}: {doubt}")]
     Uncertified { version: Version, doubt: Doubt },
-    #[error("origins.builders of this host: {0}")]
+    #[error("invalid `origins.builders` on this host: {0}")]
     Builders(String),
-    #[error("origins.tee_verifiers of this host: {0}")]
+    #[error("invalid `origins.tee_verifiers` on this host: {0}")]
     Verifiers(String),
-    #[error("{version} is signed for {platform}, and this host is {own}")]
+    #[error("{version} is signed for {platform}, but this host is {own}")]
     OtherPlatform {
         version: Version,
         platform: String,

@@ -31,7 +31,8 @@ impl KeySource for KeyFile {
     ) -> Result<Box<dyn Sign>, Box<dyn std::error::Error + Send + Sync + 'static>> {
         let path = self.0.display();
         let key = PrivatePkcs8KeyDer::from_pem_file(&self.0);
-        let key = key.map_err(|error| format!("{path} holds no private key: {error}"))?;
+        let key =
+            key.map_err(|error| format!("failed to read a private key from {path}: {error}"))?;
         let parsed = parse_keypair(key.secret_pkcs8_der());
         Ok(Box::new(
             parsed.map_err(|error| format!("{path}: {error}"))?,
@@ -43,7 +44,7 @@ impl KeySource for KeyFile {
         _: &str,
         _: &str,
     ) -> Result<(), Box<dyn std::error::Error + Send + Sync + 'static>> {
-        Err("a key is written by whoever makes it".into())
+        Err("writing to a key file is not supported".into())
     }
 }
 
@@ -51,7 +52,7 @@ impl KeySource for KeyFile {
 pub fn keygen(path: &Path) -> Made<PathBuf> {
     if path.exists() {
         return Err(format!(
-            "{} exists; a key is never replaced",
+            "{} already exists; refusing to overwrite a key",
             path.display()
         ));
     }

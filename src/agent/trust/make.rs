@@ -49,7 +49,7 @@ impl Workshop {
     pub fn root(&self) -> Made<PathBuf> {
         let metadata = self.metadata();
         let entries = fs::read_dir(&metadata)
-            .map_err(|error| format!("{} is no repository: {error}", self.directory.display()))?;
+            .map_err(|error| format!("invalid repository {}: {error}", self.directory.display()))?;
         let number = |path: &Path| {
             let name = path.file_name()?.to_str()?;
             name.strip_suffix(".root.json")?.parse::<u64>().ok()
@@ -59,7 +59,7 @@ impl Workshop {
             Some((number(&path)?, path))
         });
         let newest = roots.max();
-        let newest = newest.ok_or_else(|| format!("{} has no root", metadata.display()))?;
+        let newest = newest.ok_or_else(|| format!("no root.json in {}", metadata.display()))?;
         Ok(newest.1)
     }
 
@@ -89,11 +89,11 @@ impl Workshop {
     ) -> Made<PathBuf> {
         if self.metadata().exists() {
             return Err(format!(
-                "{} holds a repository already",
+                "{} already contains a release repository",
                 self.directory.display()
             ));
         }
-        let threshold = NonZeroU64::new(threshold).ok_or("a threshold is at least 1")?;
+        let threshold = NonZeroU64::new(threshold).ok_or("the threshold must be at least 1")?;
         let mut root = Root {
             spec_version: SPECIFICATION.to_owned(),
             consistent_snapshot: true,
@@ -134,7 +134,7 @@ impl Workshop {
         let needed = role.map_or(1, |role| role.threshold.get());
         if (may_sign.len() as u64) < needed {
             return Err(format!(
-                "{needed} keys must sign that, and {} of these may: give those that `release init` got by --root-key",
+                "not enough root keys: {needed} required, {} given; pass the repository's root keys with `--root-key`",
                 may_sign.len()
             ));
         }
@@ -185,7 +185,7 @@ impl Workshop {
             .await
             .map_err(|error| chain(&error))?;
         let sha256 = hex::encode(&target.hashes.sha256).parse();
-        let sha256: Digest = sha256.map_err(|_| "its SHA-256 cannot be read".to_owned())?;
+        let sha256: Digest = sha256.map_err(|_| "invalid SHA-256 digest".to_owned())?;
         let sha256 = manifest.program.unwrap_or(sha256);
         let name = format!(
             "{}-{}-{}",
@@ -197,7 +197,7 @@ impl Workshop {
         if before.is_some_and(|before| before.program != sha256) {
             let version = &manifest.version;
             return Err(format!(
-                "{version} is signed already, and is another program: give the new one another version"
+                "{version} is already signed with a different binary; use a new version number"
             ));
         }
         let other = |signed: &&Signed| {
@@ -205,7 +205,7 @@ impl Workshop {
         };
         if let Some(other) = signed.iter().find(other) {
             let version = &other.manifest.version;
-            return Err(format!("this very program is signed already, as {version}"));
+            return Err(format!("this binary is already signed as {version}"));
         }
         let manifest = &match before {
             Some(before) => manifest.clone().beside(&before.manifest),
@@ -213,14 +213,14 @@ impl Workshop {
         };
         if manifest.certificates.iter().any(|of| !of.is_of(&sha256)) {
             return Err(format!(
-                "a certificate is of another file than {}: its builder got something else from the source, or it is of \
-                 another release",
+                "a certificate does not match {}: either its builder produced a different binary from the source, or \
+                 the certificate is for another release",
                 file.display()
             ));
         }
         let custom = serde_json::to_value(manifest).map_err(|error| error.to_string())?;
         let Value::Object(custom) = custom else {
-            return Err("a manifest is an object".to_owned());
+            return Err("the manifest must be a JSON object".to_owned());
         };
         target.custom = custom.into_iter().collect();
         let digest = hex::encode(&target.hashes.sha256);
@@ -228,7 +228,7 @@ impl Workshop {
         let name = TargetName::new(name).map_err(|error| chain(&error))?;
         let is_new = !path.exists();
         let copied = fs::copy(file, &path);
-        copied.map_err(|error| format!("{} cannot be copied: {error}", file.display()))?;
+        copied.map_err(|error| format!("failed to copy {}: {error}", file.display()))?;
         let added = self.edit(keys, lasts, |editor| {
             let added = editor.add_target(name, target);
             added.map_err(|error| chain(&error)).map(drop)
@@ -263,7 +263,7 @@ impl Workshop {
         let (repository, _) = self.load().await?;
         self.named(&repository, by)?;
         if version == by {
-            return Err(format!("{version} cannot take its own place"));
+            return Err(format!("{version} cannot supersede itself"));
         }
         let by = by.to_string();
         self.say(version, "superseded_by", &by, keys, lasts).await
@@ -346,7 +346,7 @@ impl Workshop {
                 _ => Err(error),
             });
             let path = path.map_err(|error| format!("{}: {error}", self.directory.display()))?;
-            Url::from_directory_path(&path).map_err(|()| format!("{} is no path", path.display()))
+            Url::from_directory_path(&path).map_err(|()| format!("invalid path {}", path.display()))
         };
         // What has ended is renewed here.
         let loaded = RepositoryLoader::new(&text, at("metadata")?, at("targets")?)
@@ -377,7 +377,7 @@ impl Workshop {
         let signed = signed.map_err(|error| match error {
             tough::error::Error::SigningKeysNotFound { .. }
             | tough::error::Error::KeysNotFoundInRoot { .. } => {
-                "this key may not sign releases: give the one that `release init` got by --key"
+                "this key is not authorized to sign releases; pass the repository's current signing key with `--key`"
                     .to_owned()
             }
             error => chain(&error),
@@ -472,7 +472,7 @@ async fn give(
     if (keyids.len() as u64) < threshold.get() {
         let found = keyids.len();
         return Err(format!(
-            "{role} needs {threshold} different keys, and has {found}"
+            "the {role} role needs {threshold} distinct keys, but has {found}"
         ));
     }
     let keys = RoleKeys {
@@ -495,5 +495,5 @@ fn in_time(lasts: Duration) -> Made<Timestamp> {
         .as_second()
         .checked_add_unsigned(lasts.as_secs());
     let end = end.and_then(|end| Timestamp::from_second(end).ok());
-    end.ok_or_else(|| "that is longer than calendars reach".to_owned())
+    end.ok_or_else(|| "the expiry time is too far in the future".to_owned())
 }

@@ -191,7 +191,7 @@ impl Keyring {
         match needed <= all {
             true => Ok(Some(Builders { keys, needed })),
             false => Err(Error::Builders(format!(
-                "{needed} are needed, and these are the keys of {all}"
+                "`origins.builders_needed` is {needed}, but the number of distinct keys is {all}"
             ))),
         }
     }
@@ -217,7 +217,8 @@ impl Keyring {
     async fn beside(&self, copied: bool) -> Result<TempDir, Error> {
         let directory = self.directory.clone();
         let made = off_runtime(move || {
-            let aside = tempfile::tempdir_in(&directory).map_err(at("write below", &directory))?;
+            let aside = tempfile::tempdir_in(&directory)
+                .map_err(at("create a temporary directory in", &directory))?;
             if !copied {
                 return Ok(aside);
             }

@@ -20,14 +20,15 @@ const TIMESTAMP: &str = "metadata/timestamp.json";
 pub fn publish(from: &Path, to: &Path) -> Made<String> {
     if !from.join(TIMESTAMP).is_file() {
         return Err(format!(
-            "{} holds no release repository: `aegis-updates release init` makes one",
+            "{} is not a release repository; create one with \
+             `aegis-updates release init DIRECTORY --root-key ROOT_KEY --key KEY`",
             from.display()
         ));
     }
     let differs = |name: &PathBuf| digest(&from.join(name)) != digest(&to.join(name));
     if let Some(name) = files(to, "metadata")?.into_iter().find(differs) {
         return Err(format!(
-            "{} is not from this repository, or from a newer copy of it: sign in that one",
+            "{} comes from another repository or from a newer copy of this one; sign and publish from that copy",
             to.join(name).display()
         ));
     }
@@ -43,7 +44,7 @@ pub fn publish(from: &Path, to: &Path) -> Made<String> {
             .map_err(|error| format!("{}: {error}", target.display()))?;
     }
     Ok(format!(
-        "published in {}; new files: {}",
+        "published to {}; new files: {}",
         to.display(),
         new.len()
     ))

@@ -189,11 +189,11 @@ fn rule(error: &tough::error::Error) -> Option<&'static str> {
 fn unread(error: &tough::error::Error) -> String {
     match error {
         tough::error::Error::OlderMetadata { .. } => {
-            "this is older than what is known of it already".to_owned()
+            "the metadata is older than a version that was already seen".to_owned()
         }
         tough::error::Error::VerifyMetadata { .. } => {
             format!(
-                "other keys signed it than those that are trusted ({})",
+                "the metadata is not signed by the trusted keys ({})",
                 chain(error)
             )
         }

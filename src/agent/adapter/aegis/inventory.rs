@@ -78,7 +78,7 @@ impl Aegis {
     /// Checks with one cheap request that the server can be counted.
     pub async fn probe_inventory(&self) -> Result<(), String> {
         let counted = self.collections().await;
-        counted.map(drop).map_err(|_| "the database does not list its collections; if it has users, set `database.credentials_file`".to_owned())
+        counted.map(drop).map_err(|_| "failed to list the database's collections; if it requires a login, set `database.credentials_file`".to_owned())
     }
 
     /// Returns the row counts of the server at `address`.

@@ -89,7 +89,7 @@ fn the_only_program_is_meant_or_the_one_with_the_installed_one_s_name() {
     let why = chosen(&tarball(&[notes], &[]), installed)
         .unwrap_err()
         .to_string();
-    assert!(why.contains("no program"), "{why}");
+    assert!(why.contains("no binary"), "{why}");
 }
 
 #[test]
@@ -143,5 +143,5 @@ fn half_an_archive_and_one_that_swells_are_refused() {
         left: &mut left,
     };
     let read = io::copy(&mut bounded, &mut io::sink());
-    assert!(read.unwrap_err().to_string().contains("more than"));
+    assert!(read.unwrap_err().to_string().contains("size exceeds"));
 }

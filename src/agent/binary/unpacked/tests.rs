@@ -105,7 +105,7 @@ fn a_directory_that_no_link_leads_to_is_not_replaced() {
     fs::remove_file(link).unwrap();
     fs::rename(place.directory.path().join("old"), link).unwrap();
     let why = remember(&place.install).unwrap_err().to_string();
-    assert!(why.contains("is no symbolic link"), "{why}");
+    assert!(why.contains("is not a symbolic link"), "{why}");
 }
 
 /// A host that lost its power in the middle has half a release in one place or the other.

@@ -248,7 +248,7 @@ fn a_file_that_somebody_installed_and_that_never_serves_gives_way_to_the_last_go
     assert_eq!(rig.running, Some(old().digest));
     let told = rig.notices();
     assert!(
-        matches!(&told[..], [.., Notice::ExternalChange { detail }] if detail.contains("back")),
+        matches!(&told[..], [.., Notice::ExternalChange { detail }] if detail.contains("restored the last good binary")),
         "{told:?}"
     );
 

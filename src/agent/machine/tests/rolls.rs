@@ -388,7 +388,7 @@ fn what_its_manager_speaks_against_is_refused_before_the_node_is_touched() {
         ..Managed::default()
     };
     for (managed, running, said) in [
-        (held, None, "somebody stopped the database"),
+        (held, None, "the database was stopped through"),
         (masked, Some(old().digest), "it is masked"),
     ] {
         let mut rig = Rig::new();
