@@ -185,7 +185,7 @@ pub struct RestoreError(pub String);
 
 impl fmt::Display for RestoreError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the state could not be restored from disk: {}", self.0)
+        write!(f, "failed to restore the state from disk: {}", self.0)
     }
 }
 

@@ -34,7 +34,7 @@ pub(crate) fn decode<T: DeserializeOwned>(what: &str, bytes: &[u8]) -> io::Resul
     T::deserialize(&mut reader).map_err(|error| {
         io::Error::new(
             io::ErrorKind::InvalidData,
-            format!("{what} of {} bytes cannot be read: {error}", bytes.len()),
+            format!("failed to decode {what} ({} bytes): {error}", bytes.len()),
         )
     })
 }

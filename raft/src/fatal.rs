@@ -29,7 +29,7 @@ impl Fatal {
     pub fn trip(&self, reason: impl fmt::Display) {
         let reason = reason.to_string();
         if self.0.reason.set(reason.clone()).is_ok() {
-            tracing::error!(%reason, "this member cannot go on");
+            tracing::error!(%reason, "fatal error; stopping this member");
             (self.0.hook)(&reason);
         }
     }
@@ -44,7 +44,7 @@ impl Fatal {
         match self.reason() {
             None => Ok(()),
             Some(reason) => Err(io::Error::other(format!(
-                "the store is closed after a fatal failure: {reason}"
+                "the Raft store was closed after a fatal error: {reason}"
             ))),
         }
     }

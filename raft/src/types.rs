@@ -282,7 +282,7 @@ fn to_raft(membership: Membership) -> io::Result<RaftMembership> {
     RaftMembership::new(membership.voters, membership.nodes).map_err(|error| {
         io::Error::new(
             io::ErrorKind::InvalidData,
-            format!("a membership makes no sense: {error}"),
+            format!("invalid Raft membership: {error}"),
         )
     })
 }

@@ -137,9 +137,9 @@ impl ConsensusView {
 impl fmt::Display for Participation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Asking => "this member asks what others remember of it",
-            Self::Full => "this member takes part",
-            Self::Outdated => "this member's store is an older copy of itself",
+            Self::Asking => "this member is checking its store against its peers",
+            Self::Full => "this member is participating in Raft",
+            Self::Outdated => "this member's store was restored from an older copy",
         })
     }
 }

@@ -316,14 +316,14 @@ pub fn encode_submission(submission: &Submission) -> Result<Vec<u8>, rmp_serde::
 /// written by a newer daemon.
 pub fn decode_submission(payload: &[u8]) -> Result<Submission, String> {
     let unknown = |why: String| {
-        format!("it is of a kind that this daemon does not know ({why}); start the newer daemon")
+        format!("this daemon does not recognize the entry ({why}); start the newer daemon")
     };
     match payload.split_first() {
         Some((&LAYOUT, body)) => packed::decode(body)
             .or_else(|error| migration::parse_submission(body).ok_or(error))
             .map_err(|error| unknown(error.to_string())),
         layout => Err(unknown(format!(
-            "its layout is {:?}, known is {LAYOUT}",
+            "found layout {:?}, expected {LAYOUT}",
             layout.map(|(layout, _)| layout)
         ))),
     }
@@ -336,7 +336,7 @@ fn encode_reply(result: &Result<Reply, Refusal>) -> Vec<u8> {
 
 /// Reads what [`Machine`] gave as the reply of an entry.
 pub fn decode_reply(bytes: &[u8]) -> Result<Result<Reply, Refusal>, String> {
-    packed::decode(bytes).map_err(|error| format!("a reply cannot be read: {error}"))
+    packed::decode(bytes).map_err(|error| format!("failed to decode a reply: {error}"))
 }
 
 #[cfg(test)]

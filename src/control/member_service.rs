@@ -59,7 +59,9 @@ pub trait LocalHost: Send + Sync + 'static {
         _url: String,
         _origins: Vec<String>,
     ) -> BoxFuture<'_, Result<Digest, String>> {
-        Box::pin(ready(Err("this host fetches nothing".to_owned())))
+        Box::pin(ready(
+            Err("this host does not support downloads".to_owned()),
+        ))
     }
 
     /// See `Service::program_in`.
@@ -69,7 +71,9 @@ pub trait LocalHost: Send + Sync + 'static {
         _archive: Digest,
         _origins: Vec<String>,
     ) -> BoxFuture<'_, Result<Option<Digest>, String>> {
-        Box::pin(ready(Err("this host fetches nothing".to_owned())))
+        Box::pin(ready(
+            Err("this host does not support downloads".to_owned()),
+        ))
     }
 
     /// Keeps what a person sends, if it has this digest, and says that of the program.
@@ -78,7 +82,7 @@ pub trait LocalHost: Send + Sync + 'static {
         _sha256: Digest,
         _upload: Upload,
     ) -> BoxFuture<'_, Result<Digest, String>> {
-        Box::pin(ready(Err("this host keeps nothing".to_owned())))
+        Box::pin(ready(Err("this host does not support uploads".to_owned())))
     }
 
     /// What a release repository has, by this host's own judgement; from the log where `origins` are none.
@@ -89,7 +93,7 @@ pub trait LocalHost: Send + Sync + 'static {
         _wall_ms: u64,
     ) -> BoxFuture<'_, Result<Read, trust::Error>> {
         Box::pin(ready(Err(trust::Error::Unread(
-            "it fetches nothing".to_owned(),
+            "this host does not support downloads".to_owned(),
         ))))
     }
 
@@ -100,7 +104,7 @@ pub trait LocalHost: Send + Sync + 'static {
 
     /// The last lines of its database's log.
     fn database_log(&self, _lines: usize) -> BoxFuture<'_, Result<Vec<String>, String>> {
-        Box::pin(ready(Err("this host keeps no log".to_owned())))
+        Box::pin(ready(Err("this host has no database log".to_owned())))
     }
 
     /// The database of this host may be sent requests.
@@ -159,7 +163,8 @@ impl MemberService {
     /// With this member's key.
     pub fn sign(&self, statement: &str) -> Option<Signed> {
         let signed = self.held.keys().credentials.sign(statement.as_bytes());
-        let signed = signed.inspect_err(|error| tracing::error!(%error, "nothing was signed"));
+        let signed = signed
+            .inspect_err(|error| tracing::error!(%error, "failed to sign with the member key"));
         signed.ok().map(|(key, signature)| Signed {
             key: key.into(),
             signature: signature.into(),

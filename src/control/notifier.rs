@@ -111,7 +111,7 @@ async fn tell_what_is_new(service: &MemberService, whom: &Notify) {
             while is_fresh()
                 && let Err(why) = whom.tell(&message, service.wall_ms() / 1_000).await
             {
-                tracing::warn!(%why, event = message.event, "a message was not taken");
+                tracing::warn!(%why, event = message.event, "failed to deliver a notification; retrying");
                 sleep(pause).await;
                 pause = PAUSE_MAX.min(pause * 2);
                 if !leads() {
@@ -131,7 +131,7 @@ async fn note(service: &MemberService, place: Place) {
     let replica = service.replica();
     let kept = replica.submit(replica.own(KeepNotified { place }.into()));
     if let Err(why) = kept.await {
-        tracing::debug!(%why, "what was told is told again by the next leader");
+        tracing::debug!(%why, "failed to record notification progress; notifications may be sent again");
     }
 }
 
@@ -206,7 +206,7 @@ fn cost_until_now(state: &State, plan: &Plan) -> Option<String> {
     let (most, longest) = (plan.cost.away_most, told(plan.cost.away_longest_ms));
     let all = state.nodes.len();
     (most > 0).then(|| {
-        format!("out of the balancer: {most} of {all} nodes at a time, {longest} at the longest")
+        format!("out of rotation: up to {most} of {all} nodes at a time, for at most {longest}")
     })
 }
 
@@ -235,7 +235,7 @@ impl Notify {
         let answer = answer.map_err(|error| cause(&error.without_url()))?;
         match answer.status().is_success() {
             true => Ok(()),
-            false => Err(format!("the webhook answered {}", answer.status())),
+            false => Err(format!("the webhook returned {}", answer.status())),
         }
     }
 }
@@ -248,7 +248,7 @@ pub fn signature(secret: &str, unix_s: u64, body: &str) -> String {
 
 async fn read(file: &PathBuf) -> Result<String, String> {
     let text = tokio::fs::read_to_string(file).await;
-    let text = text.map_err(|error| format!("cannot read {}: {error}", file.display()))?;
+    let text = text.map_err(|error| format!("failed to read {}: {error}", file.display()))?;
     Ok(text.trim().to_owned())
 }
 

@@ -97,7 +97,7 @@ impl Link for OwnHost {
     ) -> BoxFuture<'_, Result<Piece, String>> {
         let replica = self.member_service.replica();
         let member = replica.state().nodes.get(of).map(|node| node.member);
-        let absent = format!("{of} has left the cluster");
+        let absent = format!("{of} is no longer a member of the cluster");
         Box::pin(async move {
             let peers = replica.member().peer_client();
             let ask = PieceAsk { sha256, offset };

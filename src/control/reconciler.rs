@@ -99,14 +99,14 @@ async fn propose(replica: &Replica, term: u64, command: Command) -> bool {
         .await
     {
         Ok(written) => {
-            tracing::debug!(%what, index = written.index, "decided");
+            tracing::debug!(%what, index = written.index, "committed a decision");
             return true;
         }
         Err(WriteError::Refused(refusal @ Refusal::Internal { .. })) => {
-            tracing::error!(%what, %refusal, "a decision met an impossible state");
+            tracing::error!(%what, %refusal, "a decision failed with an internal error");
         }
         // Overtaken by what was committed before it, or not committed; the next lap sees that.
-        Err(error) => tracing::debug!(%what, %error, "a decision was not carried out"),
+        Err(error) => tracing::debug!(%what, %error, "a decision was not applied"),
     }
     false
 }
@@ -124,9 +124,9 @@ async fn hand_over(replica: &Replica, term: u64, target: MemberId) {
         .transfer_leader(target.0, HANDOFF_TIMEOUT)
         .await
     {
-        Ok(new_term) => tracing::info!(%target, new_term, "leadership handed over"),
+        Ok(new_term) => tracing::info!(%target, new_term, "transferred leadership"),
         Err(error) => {
-            tracing::warn!(%target, %error, "leadership was not handed over");
+            tracing::warn!(%target, %error, "failed to transfer leadership");
             let failed = Command::FailHandoff(FailHandoff {
                 target: Some(target),
                 reason: error.to_string(),

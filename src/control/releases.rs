@@ -31,7 +31,7 @@ pub async fn watch(service: Arc<MemberService>, every: Duration, mut stop: watch
         let outcome = look(&service).await;
         let why = outcome.err();
         if let Some(why) = why.as_ref().filter(|_| why != told) {
-            tracing::warn!(%why, "the release repository was not read");
+            tracing::warn!(%why, "failed to read the release repository");
         }
         told = why;
     }

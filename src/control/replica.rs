@@ -238,7 +238,7 @@ impl Replica {
     ) -> Result<Written, WriteError> {
         let opening = matches!(call.command, Command::OpenTerm(_));
         let bytes = encode_submission(&self.stamp(call)).map_err(|error| {
-            tracing::error!(%error, "a submission cannot be written");
+            tracing::error!(%error, "failed to encode a command");
             WriteError::NotWritten(Unavailable::NoLeader)
         })?;
         let payload = match opening {
@@ -250,7 +250,7 @@ impl Replica {
             self.0.member.propose_in_term(term, payload, within).await;
         let reply = proposed?;
         let result = decode_reply(&reply.bytes).map_err(|error| {
-            tracing::error!(%error, index = reply.index, "an entry's reply cannot be read");
+            tracing::error!(%error, index = reply.index, "failed to decode the reply to a log entry");
             WriteError::OutcomeUnknown
         })?;
         Ok(Written {
@@ -313,9 +313,11 @@ impl Replica {
                 true => tracing::warn!(
                     own_ms,
                     wall_ms,
-                    "this host's wall clock is not a majority's"
+                    "this host's clock differs from the majority of the members"
                 ),
-                false => tracing::info!("this host's wall clock is a majority's again"),
+                false => tracing::info!(
+                    "this host's clock agrees with the majority of the members again"
+                ),
             }
         }
         wall_ms

@@ -159,22 +159,25 @@ pub type Fenced = (SnapshotId, Arc<State>);
 /// A journal record's place: log index, and number within the entry.
 pub type Place = (u64, u32);
 
-/// In which the journal is read.
+/// Sort order of journal records
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ToSchema, ValueEnum)]
 #[schema(as = JournalOrder, rename_all = "snake_case")]
 pub enum Order {
     #[default]
+    /// Oldest record first
     Oldest,
+    /// Newest record first
     Newest,
 }
 
+/// Consistency level of a read
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ToSchema, ValueEnum)]
 #[schema(rename_all = "snake_case")]
 pub enum Consistency {
-    /// As a majority confirms it now
+    /// Read the latest state, confirmed by a quorum
     #[default]
     Linearizable,
-    /// As this member knows it; works without quorum
+    /// Read this member's copy, which may be stale; works without quorum
     Local,
 }
 
@@ -227,18 +230,25 @@ pub struct Preview {
     pub basis: Option<Digest>,
 }
 
+/// A node in a plan preview.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PreviewNode {
+    /// The node's name.
     pub node: NodeName,
+    /// Whether the node's daemon is the Raft leader.
     pub leads: bool,
+    /// The version that the node's database is running, if known.
     pub running: Option<String>,
-    /// The node's database has the digest already and would not be restarted.
+    /// Whether the node already runs a binary with the release's digest, and so would not be
+    /// restarted.
     pub already_there: bool,
-    /// Null: its host was not reached.
+    /// Free disk space for releases on the node's host, in bytes. Null if the host was unreachable.
     pub disk_free_bytes: Option<u64>,
-    /// As its origin tells that host. Null where it tells none, and where `artifact_error` says why.
+    /// Size of the release in bytes, as its origin reports it to this host. Null if the origin
+    /// reports no size or `artifact_error` is set.
     pub artifact_bytes: Option<u64>,
-    /// Why it does not; null as well where the host was not reached.
+    /// Why the host cannot fetch or install the release. Null if there is no error or the host was
+    /// unreachable.
     pub artifact_error: Option<String>,
 }
 

@@ -51,12 +51,12 @@ pub async fn open(replica: &Replica) -> bool {
     let deadline = Instant::now() + PROPOSAL_TIMEOUT;
     match replica.propose_in(consensus.term, call, deadline).await {
         Ok(_) => {
-            tracing::info!(term = consensus.term, idle_ms = idle, "this member leads");
+            tracing::info!(term = consensus.term, idle_ms = idle, "became the leader");
             true
         }
         // Refused: an earlier try was committed after all.
         Err(error) => {
-            tracing::debug!(%error, term = consensus.term, "the term was not opened");
+            tracing::debug!(%error, term = consensus.term, "failed to commit the first entry of the term");
             false
         }
     }

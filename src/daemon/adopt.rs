@@ -123,8 +123,9 @@ fn keeping(
         }
         Keeper::Other { program } => {
             return Err(format!(
-                "`{program}` keeps the database (process {}): write the configuration by hand, with manager = \
-                 \"command\"; `aegis-updates config example` prints one",
+                "the database (PID {}) is managed by `{program}`, which `adopt` does not support. Write \
+                 the configuration manually with database.manager = \"command\"; \
+                 `aegis-updates config example` prints a template",
                 database.pid
             ));
         }
@@ -169,25 +170,25 @@ impl Adopted {
 impl Database {
     fn describe(&self) -> Vec<String> {
         let keeper = match &self.keeper {
-            Keeper::Systemd { unit } => format!("systemd keeps it ({unit}), and goes on doing so"),
-            Keeper::Pm2 { name, .. } => format!("PM2 keeps it ({name}), and goes on doing so"),
-            Keeper::Own => "our own supervisor keeps it".to_owned(),
-            Keeper::Other { program } => format!("`{program}` keeps it"),
+            Keeper::Systemd { unit } => format!("It is managed by systemd ({unit}), which will continue to manage it."),
+            Keeper::Pm2 { name, .. } => format!("It is managed by PM2 ({name}), which will continue to manage it."),
+            Keeper::Own => "It is managed by the built-in supervisor.".to_owned(),
+            Keeper::Other { program } => format!("It is managed by `{program}`."),
             Keeper::Nobody => {
-                "nobody starts it again after a crash; the daemon will, once it runs here"
+                "It has no process manager. Once the daemon is running, it will restart the database after a crash."
                     .to_owned()
             }
         };
         let (program, port) = (self.program.display(), self.port);
         vec![
-            format!("process {} runs {program} on port {port}", self.pid),
+            format!("Found {program} (PID {}) on port {port}.", self.pid),
             keeper,
         ]
     }
 }
 
 fn find(port: Option<u16>) -> Result<Database, String> {
-    let failed = |error: std::io::Error| format!("/proc cannot be read: {error}");
+    let failed = |error: std::io::Error| format!("failed to read /proc: {error}");
     let pid = match port {
         Some(port) => proc::listening(port).map_err(failed)?.pid,
         None => {
@@ -205,7 +206,7 @@ fn find(port: Option<u16>) -> Result<Database, String> {
                 [only] => Some(*only),
                 several => {
                     return Err(format!(
-                        "{} databases run here (processes {several:?}): say which with --port",
+                        "found {} database processes (PIDs {several:?}); select one with --port",
                         several.len()
                     ));
                 }
@@ -214,11 +215,13 @@ fn find(port: Option<u16>) -> Result<Database, String> {
     };
     let nobody = || match port {
         Some(port) => {
-            format!("nobody listens on port {port}, or only root may see who: try as root")
+            format!(
+                "found no process listening on port {port}; if it belongs to another user, run as root"
+            )
         }
         None => format!(
-            "no {PROGRAM} runs here, and nobody whom this user may see listens on port {PORT}: say with --port where the \
-             database listens"
+            "found no {PROGRAM} process, and no process visible to this user listens on port {PORT}; \
+             specify the database's port with --port"
         ),
     };
     let pid = pid.ok_or_else(nobody)?;

@@ -82,7 +82,7 @@ fn adopt(wanted: Wanted) -> Exit {
     if path.exists() {
         say::data(adopted.config.trim_end());
         let why = format!(
-            "{} exists and stays as it is; above is what `adopt` would write",
+            "{} already exists and was not overwritten; the generated configuration is printed above",
             path.display()
         );
         return failed(Exit::Refused, why);
@@ -91,21 +91,21 @@ fn adopt(wanted: Wanted) -> Exit {
         return failed(Exit::Storage, format!("{error}: {}", error.source));
     }
     let shown = path.display();
-    note!("{shown} says so now; nothing else was changed, and the database runs on.");
+    note!("Wrote {shown}. The database was not changed and is still running.");
     let flag = flag(&path);
     note!(
-        "next: `aegis-updates doctor{flag}`, then `aegis-updates cluster init{flag}` on the first host, or \
-         `aegis-updates cluster join{flag} --join-token-file FILE`"
+        "Next, run `aegis-updates doctor{flag}`. Then run `aegis-updates cluster init{flag}` on the \
+         first host, or `aegis-updates cluster join{flag} --join-token-file FILE` on the others."
     );
     Exit::Reached
 }
 
 /// How this host's daemon is started, as the package sets it up or by hand.
-fn starts(config: &Path) -> String {
+fn starts(config: &Path, systemctl_verb: &str) -> String {
     let is_unit = Path::new("/run/systemd/system").is_dir()
         && Path::new("/usr/lib/systemd/system/aegis-updates.service").exists();
     match is_unit && config == Path::new(DEFAULT_PATH) {
-        true => "systemctl enable --now aegis-updates".to_owned(),
+        true => format!("systemctl {systemctl_verb} aegis-updates"),
         false => format!("aegis-updates serve{}", flag(config)),
     }
 }
@@ -126,16 +126,22 @@ async fn leave(path: &Path, globals: &Globals) -> Exit {
     let (node, data) = (&config.node.name, config.node.data_dir.display());
     if !globals.yes {
         note!(
-            "This removes {data} with this host's part of the cluster. First, at another member: `aegis-updates cluster \
-             remove {node}`; then stop the daemon here, and repeat this with `--yes`."
+            "This deletes {data}, including this host's copy of the cluster state. First run \
+             `aegis-updates cluster remove {node}` on another member and stop the daemon on this \
+             host. Then run this command again with `--yes`."
         );
         return Exit::Refused;
     }
     match super::leave::leave(&config).await {
         Ok(removed) => {
-            note!("removed: {}; the database runs on", removed.join(", "));
+            note!(
+                "Removed {}. The database was not stopped.",
+                removed.join(" and ")
+            );
             if config.database.manager.unwrap_or(Manager::Own) == Manager::Own {
-                note!("unless systemd or PM2 keeps it, nobody starts it again after a crash");
+                note!(
+                    "warning: the database will not be restarted after a crash unless systemd or PM2 manages it"
+                );
             }
             Exit::Reached
         }
@@ -151,10 +157,10 @@ async fn doctor(path: &Path) -> Exit {
     let mut exit = Exit::Reached;
     for finding in findings {
         match finding.wrong {
-            None => say::data(&format!("ok    {}", finding.about)),
+            None => say::data(&format!("ok   {}", finding.about)),
             Some(wrong) => {
                 exit = Exit::Configuration;
-                say::data(&format!("WRONG {}: {wrong}", finding.about));
+                say::data(&format!("FAIL {}: {wrong}", finding.about));
             }
         }
     }
@@ -207,21 +213,19 @@ pub async fn serve(args: ServeArgs) -> Exit {
 /// Typed on three hosts it would make three clusters, of which each takes its database down without asking the others.
 fn form_alone(config: &Config) -> Result<(), Exit> {
     if !config.listen.members.ip().is_loopback() {
-        let why = "--dev is for one machine, and listen.members is not at loopback; a cluster is formed by \
-                   `aegis-updates cluster init`";
+        let why = "--dev runs a single-host cluster, so listen.members must be a loopback address; to \
+                   create a multi-host cluster, run `aegis-updates cluster init`";
         return Err(failed(Exit::Configuration, why));
     }
     match form::init(config, None) {
         Ok(formed) => {
             let cluster = &formed.identity.cluster;
-            note!(
-                "cluster {cluster} is formed, of this host alone; the administrator's token, shown once:"
-            );
+            note!("Created single-host cluster {cluster}. Admin token (shown only once):");
             say::data(formed.token.reveal());
             Ok(())
         }
         Err(form::Error::Member { cluster, .. }) => {
-            note!("cluster {cluster} goes on, with the tokens that it has");
+            note!("Using existing cluster {cluster}. Its tokens are unchanged.");
             Ok(())
         }
         Err(error) => Err(failed_to_form(error)),
@@ -267,7 +271,7 @@ async fn run_supervisor(path: &Path, detach: bool, foreground: bool) -> Exit {
 fn own_authority((certificate, key): (PathBuf, PathBuf)) -> Result<Authority, String> {
     let read = |path: &Path| {
         let text = std::fs::read_to_string(path);
-        text.map_err(|error| format!("{} cannot be read: {error}", path.display()))
+        text.map_err(|error| format!("failed to read {}: {error}", path.display()))
     };
     let given = Authority::given(&read(&certificate)?, &read(&key)?, form::wall_now());
     given.map_err(|error| error.to_string())
@@ -286,32 +290,42 @@ fn recover(path: &Path, globals: &Globals) -> Exit {
     if !others.is_empty() {
         let others = others.join(" and ");
         let why = format!(
-            "{others} can be reached, and with them the cluster has a majority: nothing is lost. Was this host removed, \
-             or is its clock wrong? `aegis-updates status` at {others} and `aegis-updates doctor` here tell more. \
-             Are those hosts lost all the same: stop their daemons first"
+            "recovery is not needed: this host can reach {others}, and together they form a majority. \
+             Run `aegis-updates status` on {others} and `aegis-updates doctor` here to check whether \
+             this host was removed or its clock is wrong. To recover from this host anyway, stop \
+             the other daemons first"
         );
         return failed(Exit::Refused, why);
     }
     let newest = survivor.newest().map_or_else(
-        || "An earlier try was cut short, and this one ends it.".to_owned(),
-        |(term, index)| format!("This host holds all up to entry {index} of term {term}."),
+        || "An earlier recovery was interrupted. This run completes it.".to_owned(),
+        |(term, index)| format!("This host's last log entry is {index}, in term {term}."),
     );
     let what = format!(
-        "{newest} What only lost members knew is gone for good, and no member of before can come back but by joining \
-         anew. Where several hosts are left, look at each, and go on from the one with the highest term, then the \
-         highest entry."
+        "{newest}\n\
+         Recovery makes this host the only voter and cannot be undone. Changes that had not reached \
+         this host are lost, and every other member must join again.\n\
+         If several hosts survive, compare them and recover only the one with the highest term, \
+         then the highest entry."
     );
     if let Err(failure) = cli::typed(globals.yes, &what, survivor.cluster()) {
         return failed(Exit::Refused, failure);
     }
     if let Err(why) = survivor.go_on() {
-        return failed(Exit::Storage, format!("{why}; nothing is lost, try again"));
+        return failed(
+            Exit::Storage,
+            format!("recovery did not finish: {why}; it is safe to run this command again"),
+        );
     }
-    let flag = flag(path);
+    let start = starts(path, "start");
     note!(
-        "the cluster goes on from here: start `aegis-updates serve{flag}`, then `aegis-updates cluster remove NODE` for \
-         each other one. A host that still exists joins anew: `aegis-updates cluster join-token` here, `aegis-updates \
-         cluster join --join-token-file FILE` there"
+        "Recovered the cluster with this host as its only voter. Next steps:\n  \
+         1. Start the daemon: `{start}`\n  \
+         2. If a roll was running, pause it immediately: `aegis-updates plan pause`\n  \
+         3. Remove every other member, including survivors: `aegis-updates cluster remove NODE`\n  \
+         4. Rejoin each survivor: run `aegis-updates cluster join-token` here, then \
+         `aegis-updates cluster join --join-token-file FILE` there with its daemon stopped\n  \
+         5. If a lost disk could still be read, rotate the CA: `aegis-updates cluster rotate-ca`"
     );
     Exit::Reached
 }
@@ -335,10 +349,10 @@ fn init_with_ca(path: &Path, given: Option<Authority>, globals: &Globals) -> Exi
                 Format::Table | Format::Name => {
                     note_loopback(&config);
                     note!(
-                        "cluster {cluster} is formed; start its daemon here: `{}`",
-                        starts(path)
+                        "Created cluster {cluster}. Start the daemon on this host: `{}`",
+                        starts(path, "enable --now")
                     );
-                    note!("the administrator's token, shown once:");
+                    note!("Admin token (shown only once):");
                     say::data(formed.token.reveal());
                 }
             }
@@ -366,16 +380,16 @@ pub async fn join(path: &Path, token_file: &Path, globals: &Globals) -> Exit {
                     "member": identity.member,
                 })),
                 Format::Table | Format::Name => note!(
-                    "{} is member {} of cluster {}; start its daemon here: `{}`",
+                    "{} is now member {} of cluster {}. Start the daemon on this host: `{}`",
                     identity.node,
                     identity.member,
                     identity.cluster,
-                    starts(path)
+                    starts(path, "enable --now")
                 ),
             }
             if config.node.joins_watched {
                 let node = &config.node.name;
-                note!("its database is only watched until `aegis-updates node arm {node}`");
+                note!("The node is observe-only until you run `aegis-updates node arm {node}`.");
             }
             Exit::Reached
         }
@@ -424,11 +438,15 @@ fn sound(config: &Config) -> bool {
 
 fn ticket(path: &Path) -> Result<JoinTicket, Exit> {
     let text = std::fs::read_to_string(path).map_err(|error| {
-        let why = format!("{} cannot be read: {error}", path.display());
+        let why = format!("failed to read {}: {error}", path.display());
         failed(Exit::Usage, why)
     })?;
     text.parse().map_err(|_| {
-        let why = format!("{} holds no join token", path.display());
+        let why = format!(
+            "{} does not contain a valid join token; create one with \
+             `aegis-updates cluster join-token`",
+            path.display()
+        );
         failed(Exit::Usage, why)
     })
 }
@@ -439,7 +457,8 @@ const QUIET: &str = "openraft=error";
 
 fn log(config: &Config) -> Result<(), String> {
     let filter = format!("{QUIET},{}", config.log.filter);
-    let filter = EnvFilter::try_new(filter).map_err(|error| format!("log.filter: {error}"))?;
+    let filter =
+        EnvFilter::try_new(filter).map_err(|error| format!("invalid log.filter: {error}"))?;
     let lines = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(std::io::stderr);
@@ -449,7 +468,7 @@ fn log(config: &Config) -> Result<(), String> {
         LogFormat::Text => lines.with_ansi(terminal).try_init(),
         LogFormat::Auto | LogFormat::Json => lines.json().try_init(),
     };
-    begun.map_err(|error| format!("logging cannot begin: {error}"))
+    begun.map_err(|error| format!("failed to initialize logging: {error}"))
 }
 
 fn print_json(value: &serde_json::Value) {

@@ -29,7 +29,7 @@ impl Consensus {
         &self,
         work: impl Future<Output = T> + Send + 'static,
     ) -> io::Result<T> {
-        let ended = || io::Error::other("the thread of consensus has ended");
+        let ended = || io::Error::other("the Raft thread has stopped");
         let runtime = self.0.as_ref().ok_or_else(ended)?;
         runtime.spawn(work).await.map_err(io::Error::other)
     }
@@ -48,6 +48,6 @@ impl Drop for Consensus {
 fn come_first() {
     // For the calling thread alone: on Linux each has a priority of its own.
     if let Err(error) = setpriority_process(None, PRIORITY) {
-        tracing::debug!(%error, "consensus has no priority on this host");
+        tracing::debug!(%error, "failed to raise the priority of the Raft thread");
     }
 }

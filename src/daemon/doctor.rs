@@ -74,16 +74,18 @@ pub async fn examine(config: &Config, path: &Path) -> Vec<Finding> {
         .flatten()
         .filter(|owner| Some(owner) != cluster.as_ref());
     about(
-        "nobody else's database",
+        "ownership",
         owner.map(|owner| {
+            let marker = marker::path(installed.replaced());
+            let marker = marker.display();
             format!(
-                "cluster {owner} owns it: is node.data_dir the right one? Only where that cluster is gone for good: \
-                 remove the marker beside database.install_path"
+                "cluster {owner} manages this database. Check that node.data_dir is correct. If that \
+                 cluster is gone, delete {marker}"
             )
         }),
     );
     if is_member {
-        about("a majority of the members", leaderless(config).await);
+        about("quorum", leaderless(config).await);
     }
     let port = host::port(config).unwrap_or_default();
     let pid = proc::serving(&installed, port);
@@ -91,7 +93,7 @@ pub async fn examine(config: &Config, path: &Path) -> Vec<Finding> {
         None => silent_manager(config, path).await,
         unkept => unkept,
     };
-    about("its process manager", manager);
+    about("process manager", manager);
     findings
 }
 
@@ -108,17 +110,17 @@ pub fn for_previews(config: Config, path: PathBuf) -> impl Fn() -> Vec<String> {
 
 /// What may go wrong under a running daemon without its samples telling.
 fn of_host(config: &Config, path: &Path, mut about: impl FnMut(&str, Option<String>)) {
-    about("only its owner changes the configuration", writable(path));
+    about("configuration permissions", writable(path));
     about(&who_reaches(config), unreached(config));
     let places = DataDirectory::of(config);
     let installed = config.database.install();
     let install = files::parent(installed.replaced());
     about(
-        &format!("{} can be written", install.display()),
+        &format!("install directory {}", install.display()),
         not_writable(install).or_else(|| unlinked(&installed)),
     );
     about(
-        &format!("room in {}", places.data_dir.display()),
+        &format!("disk space in {}", places.data_dir.display()),
         no_room(&places.data_dir),
     );
     about("clock", unsynchronised());
@@ -137,7 +139,7 @@ fn writable(path: &Path) -> Option<String> {
     let trusted = owner == 0 || owner == rustix::process::geteuid().as_raw();
     (mode & 0o022 != 0 || !trusted).then(|| {
         let path = path.display();
-        format!("others may write to {path}, and it names programs that run here: `chown root {path}; chmod go-w {path}`")
+        format!("other users can modify {path}, which specifies commands that the daemon runs. Run `chown root {path}; chmod go-w {path}`")
     })
 }
 
@@ -156,11 +158,15 @@ async fn silent_manager(config: &Config, path: &Path) -> Option<String> {
             let (start, log) = match config.database.manager {
                 Some(Manager::Systemd) => ("systemctl start", "journalctl -u"),
                 Some(Manager::Pm2) => ("pm2 start", "pm2 logs"),
-                _ => return Some("it keeps no database running".to_owned()),
+                _ => return Some("the database is not running".to_owned()),
             };
             Some(match manager.managed().await.is_held {
-                true => format!("somebody stopped the database there: `{start} {unit}` starts it"),
-                false => format!("it keeps no database running: `{log} {unit}` says why"),
+                true => format!(
+                    "the database was stopped outside aegis-updates. Start it with `{start} {unit}`"
+                ),
+                false => {
+                    format!("the database is not running. Run `{log} {unit}` to find the cause")
+                }
             })
         }
     }
@@ -181,8 +187,9 @@ async fn leaderless(config: &Config) -> Option<String> {
     let silent = Millis(cluster.stale_ms?);
     (silent > RECONNECT_GRACE).then(|| {
         format!(
-            "none was heard for {silent}: start the daemons of the other hosts. Are most of them lost for good: stop \
-             this one, and `aegis-updates cluster recover`"
+            "no contact with a majority of the members for {silent}. Start the daemons on the other \
+             hosts. If most hosts are permanently lost, stop this daemon and run \
+             `aegis-updates cluster recover`"
         )
     })
 }
@@ -191,8 +198,8 @@ async fn leaderless(config: &Config) -> Option<String> {
 fn who_reaches(config: &Config) -> String {
     let members = config.listen.members_address();
     match host_is_local(&members) {
-        true => format!("the others are on this machine too, for listen.members is {members}"),
-        false => "other hosts reach this one".to_owned(),
+        true => format!("member address {members} (single-host cluster only)"),
+        false => "member address".to_owned(),
     }
 }
 
@@ -200,7 +207,7 @@ fn unreached(config: &Config) -> Option<String> {
     let members = config.listen.members_address();
     let is_apart = !host_is_local(&config.database.address);
     (is_apart && host_is_local(&members)).then(|| {
-        format!("they are told {members}, which is each one's own: set listen.members to an address of this host")
+        format!("other hosts cannot reach this daemon at {members}. Set listen.members to an address that they can reach")
     })
 }
 
@@ -216,14 +223,14 @@ fn taken(address: SocketAddr, config: &Path) -> Option<String> {
     if serves && (with == config || with.file_name() == config.file_name()) {
         return None;
     }
-    let holder = program.map_or_else(String::new, |path| format!(" by {}", path.display()));
-    Some(format!("{error}{holder}: configure another address"))
+    let holder = program.map_or_else(String::new, |path| format!(", held by {}", path.display()));
+    Some(format!("{error}{holder}. Configure a different address"))
 }
 
 fn not_writable(directory: &Path) -> Option<String> {
     let error = require_writable(directory).err()?;
     Some(format!(
-        "{error}: no release can be installed here; run as root, or mount it writable"
+        "{error}. Releases cannot be installed. Run as root, or mount the directory read-write"
     ))
 }
 
@@ -231,10 +238,10 @@ fn no_room(directory: &Path) -> Option<String> {
     let existing = directory.ancestors().find(|path| path.exists())?;
     let mount = rustix::fs::statvfs(existing).ok()?;
     if mount.f_flag.contains(StatVfsMountFlags::NOEXEC) {
-        return Some("mounted noexec, and releases are tried there: set node.data_dir".to_owned());
+        return Some("the file system is mounted noexec, so releases cannot be tested there. Set node.data_dir to a directory on another file system".to_owned());
     }
     let free = room(existing).ok()?.bytes;
-    (free < ROOM_LEAST).then(|| format!("only {} MiB are free: make room", free >> 20))
+    (free < ROOM_LEAST).then(|| format!("only {} MiB free. At least 1 GiB is needed", free >> 20))
 }
 
 /// Where nobody can say, nothing is said.
@@ -244,15 +251,14 @@ fn unsynchronised() -> Option<String> {
         .args(["show", "--property", "NTPSynchronized", "--value"])
         .output();
     let said = String::from_utf8(said.ok()?.stdout).ok()?;
-    let wrong =
-        "it is not synchronised, and members must agree on the time: `timedatectl set-ntp true`";
+    let wrong = "the system clock is not synchronized, and members must agree on the time. Run `timedatectl set-ntp true`";
     (said.trim() == "no").then(|| wrong.to_owned())
 }
 
 fn unkept(pid: u32) -> Option<String> {
     match keeper_of(pid) {
         Keeper::Other { program } => Some(format!(
-            "`{program}` keeps the database: set database.manager = \"command\" and database.commands"
+            "the database is managed by `{program}`. Set database.manager = \"command\" and configure database.commands"
         )),
         _ => None,
     }

@@ -89,33 +89,33 @@ impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NoCluster => f.write_str(
-                "this host belongs to no cluster: run `aegis-updates cluster init` on one host, and \
-                 start the others with `aegis-updates serve --join FILE` with a file \
-                 that holds a token from `cluster join-token`",
+                "this host is not a member of a cluster. To create one, run `aegis-updates cluster init`. \
+                 To join one, save the output of `aegis-updates cluster join-token` on a member to \
+                 FILE, then run `aegis-updates cluster join --join-token-file FILE` here",
             ),
             Self::Form(error) => error.fmt(f),
             Self::Identity(error) => error.fmt(f),
             Self::Credentials(error) => error.fmt(f),
             Self::NoCredentials => f.write_str(
-                "the member's key is missing from the data directory: remove this node from the \
-                 cluster and join it anew",
+                "the member key is missing from the data directory; remove this node with \
+                 `aegis-updates cluster remove NODE` on another member, then join it again",
             ),
-            Self::Tls(reason) => write!(f, "[tls]: {reason}"),
+            Self::Tls(reason) => write!(f, "invalid [tls] configuration: {reason}"),
             Self::Marker(error) => error.fmt(f),
             Self::Host(error) => error.fmt(f),
             Self::Process(error) => error.fmt(f),
             Self::Ledger(error) => error.fmt(f),
             Self::Lock(error) => error.fmt(f),
             Self::Listen { address, source } => {
-                write!(f, "{address} cannot be listened on: {source}")
+                write!(f, "failed to listen on {address}: {source}")
             }
             Self::Store(error) => error.fmt(f),
             Self::Start(error) => error.fmt(f),
-            Self::Consensus(error) => write!(f, "consensus has no thread: {error}"),
-            Self::Clock(error) => write!(f, "the host's clocks cannot be read: {error}"),
+            Self::Consensus(error) => write!(f, "failed to run the Raft thread: {error}"),
+            Self::Clock(error) => write!(f, "failed to read the system clocks: {error}"),
             Self::Files(error) => write!(f, "{error}: {}", error.source),
             Self::Format(error) => error.fmt(f),
-            Self::Fatal(reason) => write!(f, "this member cannot go on: {reason}"),
+            Self::Fatal(reason) => write!(f, "the daemon stopped after a fatal error: {reason}"),
         }
     }
 }

@@ -86,7 +86,7 @@ async fn bind(address: SocketAddr) -> Result<TcpListener, Error> {
                 if error.kind() == io::ErrorKind::AddrNotAvailable && Instant::now() < end =>
             {
                 if !std::mem::replace(&mut is_told, true) {
-                    tracing::warn!(%address, "this host does not have that address yet");
+                    tracing::warn!(%address, "the listen address is not assigned to this host yet; retrying");
                 }
                 sleep(ADDRESS_AGAIN).await;
             }
@@ -163,7 +163,7 @@ async fn renew(certificate: Option<Arc<Certificate>>, stop: CancellationToken) {
     loop {
         tokio::select! {
             () = stop.cancelled() => return,
-            _ = hangup.recv() => tracing::info!("reloading the API's certificate"),
+            _ = hangup.recv() => tracing::info!("reloading the API certificate"),
             () = sleep(RENEW_EVERY), if certificate.is_some() => {}
         }
         let Some(certificate) = certificate.clone() else {
@@ -173,12 +173,15 @@ async fn renew(certificate: Option<Arc<Certificate>>, stop: CancellationToken) {
             Ok(is_new) => {
                 problem = None;
                 if is_new {
-                    tracing::info!("the API shows its new certificate");
+                    tracing::info!("loaded a new API certificate");
                 }
             }
             Err(why) => {
                 if problem.as_ref() != Some(&why) {
-                    tracing::error!(why, "the API goes on with the certificate it had");
+                    tracing::error!(
+                        why,
+                        "failed to reload the API certificate; keeping the previous one"
+                    );
                 }
                 problem = Some(why);
             }

@@ -228,8 +228,9 @@ async fn ask_cluster(ticket: &JoinTicket, ask: &JoinAsk) -> Result<Admitted, Err
         let peer = &ticket.peer;
         Error::Unreachable(match host_is_local(peer) {
             true => format!(
-                "{error}. The token names {peer}, which is this host itself: where the token was made, set listen.members \
-                 to an address that others reach, restart aegis-updates there, and make another token"
+                "{error}. The join token points to {peer}, which is a loopback address. On the host that \
+                 created the token, set listen.members to an address that other hosts can reach, \
+                 restart the daemon and create a new token"
             ),
             false => error.to_string(),
         })
@@ -237,7 +238,7 @@ async fn ask_cluster(ticket: &JoinTicket, ask: &JoinAsk) -> Result<Admitted, Err
     if answer.status() != StatusCode::OK {
         let text = String::from_utf8_lossy(answer.body()).into_owned();
         return Err(Error::Unreachable(format!(
-            "{} answered {}: {text}",
+            "{} returned {}: {text}",
             ticket.peer,
             answer.status()
         )));
@@ -298,8 +299,8 @@ impl fmt::Display for Error {
                 data_dir,
             } => write!(
                 f,
-                "this host is a member of cluster {cluster} already ({}); to let it join anew, remove it first: \
-                 `aegis-updates cluster remove {node}` at another member",
+                "this host is already a member of cluster {cluster} (data directory {}); to join again, \
+                 first run `aegis-updates cluster remove {node}` on another member",
                 data_dir.display()
             ),
             Self::Former(error) => error.fmt(f),
@@ -307,14 +308,15 @@ impl fmt::Display for Error {
             Self::Directories(error) => write!(f, "{error}: {}", error.source),
             Self::Owned { cluster, marker } => write!(
                 f,
-                "cluster {cluster} looks after this database. Was this host set up anew? At another member: `aegis-updates \
-                 cluster remove` with its name, then `cluster join-token`; here: `cluster join`. Only where that cluster is \
-                 gone for good: rm {}",
+                "cluster {cluster} already manages this database. If this host was reinstalled, run \
+                 `aegis-updates cluster remove NODE` and `aegis-updates cluster join-token` on another \
+                 member, then `aegis-updates cluster join --join-token-file FILE` here. If that \
+                 cluster is permanently gone, delete {}",
                 marker.display()
             ),
-            Self::Origins(why) => write!(f, "cluster.url_allow: {why}"),
-            Self::Refused(refusal) => write!(f, "the cluster refused: {refusal}"),
-            Self::Unreachable(reason) => write!(f, "{reason}; nothing is lost, try again"),
+            Self::Origins(why) => write!(f, "invalid cluster.url_allow: {why}"),
+            Self::Refused(refusal) => write!(f, "the cluster rejected the join request: {refusal}"),
+            Self::Unreachable(reason) => write!(f, "{reason}; it is safe to retry"),
         }
     }
 }

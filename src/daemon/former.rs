@@ -95,9 +95,10 @@ pub async fn name_the_way_out(mut participation: watch::Receiver<Participation>,
     let outdated = |now: &Participation| *now == Participation::Outdated;
     while participation.wait_for(outdated).await.is_ok() {
         tracing::error!(
-            "this member was put back from an older copy and takes no part; the others hold what it lacks. At another \
-             member: `aegis-updates cluster remove {node}`, then `aegis-updates cluster join-token`. Here: stop this \
-             daemon, `aegis-updates cluster join --join-token-file FILE`, and start it again"
+            "this member was restored from an older copy and no longer takes part in Raft; the other \
+             members have the missing entries. To rejoin, run `aegis-updates cluster remove {node}` \
+             and `aegis-updates cluster join-token` on another member. Then stop this daemon, run \
+             `aegis-updates cluster join --join-token-file FILE` here, and start the daemon again"
         );
         sleep(SAY_AGAIN).await;
     }
@@ -116,7 +117,7 @@ impl fmt::Display for Error {
         match self {
             Self::Runs(error) => write!(
                 f,
-                "this host's daemon must not run while it joins anew: stop it first, the database runs on ({error})"
+                "stop the daemon on this host before rejoining; the database will keep running ({error})"
             ),
             Self::Ledger(error) => error.fmt(f),
             Self::Format(error) => error.fmt(f),

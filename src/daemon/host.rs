@@ -194,7 +194,7 @@ impl Kept {
                 ?manager,
                 unit,
                 pid,
-                "the database keeps its process manager"
+                "detected the database's process manager"
             );
         }
         json_file::write(&path, &found).map_err(Error::Io)?;
@@ -311,22 +311,22 @@ impl fmt::Display for Error {
             Self::Adapter(error) => write!(f, "database: {error}"),
             Self::Io(error) => write!(f, "{error}: {}", error.source),
             Self::Address { address } => {
-                write!(f, "database.address: `{address}` is not `http://host:port`")
+                write!(f, "database.address: expected `http://host:port`, found `{address}`")
             }
             Self::UnknownUser { user } => {
-                write!(f, "database.user: there is no user `{user}` on this host")
+                write!(f, "database.user: user `{user}` does not exist on this host")
             }
             Self::Environment { path, problem } => {
                 let environment::Problem { line, why } = problem;
                 write!(f, "{}, line {line}: {why}", path.display())
             }
             Self::Pm2Home => f.write_str(
-                "database.pm2_home: whose PM2 is it? Name its directory as `PM2_HOME` does",
+                "database.pm2_home: failed to detect PM2's home directory; set this key to the value of `PM2_HOME`",
             ),
             Self::Keeper { program } => write!(
                 f,
-                "`{program}` keeps the database: set database.manager = \"command\", and in database.commands the \
-                 programs by which it is told to start the database, and says how it is"
+                "the database is managed by `{program}`; set database.manager = \"command\", and set \
+                 `start` and `status` under [database.commands]"
             ),
         }
     }

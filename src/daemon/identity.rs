@@ -120,7 +120,7 @@ impl fmt::Display for Error {
             Self::Io(error) => write!(f, "{error}: {}", error.source),
             Self::Foreign { path, owner } => write!(
                 f,
-                "{} belongs to node {owner}: give this node a data directory of its own",
+                "{} belongs to node {owner}; set node.data_dir to a separate directory for this node",
                 path.display()
             ),
         }

@@ -19,13 +19,13 @@ pub async fn leave(config: &Config) -> Result<Vec<String>, String> {
     let known = Identity::load(&places.data_dir, &config.node.name);
     let Some(identity) = known.map_err(|error| error.to_string())? else {
         return Err(format!(
-            "this host belongs to no cluster ({} says so)",
+            "this host is not a member of a cluster (no member identity in {})",
             places.data_dir.display()
         ));
     };
     let lock = ExecutorLock::take(&places.executor_lock());
     let _alone = lock.map_err(|error| {
-        format!("stop this host's daemon first; the database runs on ({error})")
+        format!("stop the daemon on this host first; the database will keep running ({error})")
     })?;
     let install = config.database.install();
     let discarded = binary::discard(&install).await;
@@ -48,6 +48,6 @@ pub async fn leave(config: &Config) -> Result<Vec<String>, String> {
     }
     Ok(vec![
         places.data_dir.display().to_string(),
-        format!("the marker beside {}", replaced.display()),
+        format!("the ownership marker next to {}", replaced.display()),
     ])
 }

@@ -146,7 +146,7 @@ impl LocalHost for Host {
             if !self.shares() {
                 upload.pass_over().await;
                 return Err(
-                    "this host sends releases to no other (origins.shares): send it to another one"
+                    "this host does not share releases with its peers (origins.shares is false); upload to another host"
                         .to_owned(),
                 );
             }
@@ -221,7 +221,7 @@ impl Host {
         match timeout(SIZE_TIMEOUT, client.size(url)).await {
             Ok(size) => size.map_err(|error| error.to_string()),
             Err(_) => Err(format!(
-                "{} did not answer within {SIZE_TIMEOUT:?}; a download waits longer",
+                "{} did not respond within {SIZE_TIMEOUT:?}; the download itself has a longer timeout",
                 without_secrets(url)
             )),
         }

@@ -14,7 +14,7 @@ const START: Duration = Duration::from_secs(15);
 pub async fn settle() {
     sleep(START).await;
     if let Err(error) = forget_start() {
-        tracing::debug!(%error, "the program stays in memory as its start left it");
+        tracing::debug!(%error, "failed to release memory used during startup");
     }
 }
 

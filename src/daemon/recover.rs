@@ -39,11 +39,13 @@ impl Survivor {
         let known = Identity::load(&places.data_dir, &config.node.name);
         let Some(identity) = known.map_err(|error| error.to_string())? else {
             let path = places.data_dir.display();
-            return Err(format!("this host belongs to no cluster ({path} says so)"));
+            return Err(format!(
+                "this host is not a member of a cluster (no member identity in {path})"
+            ));
         };
         let lock = ExecutorLock::take(&places.executor_lock());
         let alone = lock.map_err(|error| {
-            format!("stop this host's daemon first; the database runs on ({error})")
+            format!("stop the daemon on this host first; the database will keep running ({error})")
         })?;
         let failed = |error: pki::Error| error.to_string();
         let credentials = Credentials::load(&places.tls).map_err(failed)?;
@@ -51,7 +53,7 @@ impl Survivor {
         // While a CA is being replaced there may be two, and one of them may not be trusted here yet.
         let mut held = Authority::load(&places.tls).map_err(failed)?.into_iter();
         let authority = held.find(|held| credentials.trusts(held)).ok_or(
-            "this member never had a vote, and so no copy of the CA's key: go on from one that had",
+            "this host was never a voter, so it does not have the CA key; recover from a host that was a voter",
         )?;
         let next = Identity {
             incarnation: identity.incarnation + 1,
@@ -59,7 +61,7 @@ impl Survivor {
             ..identity.clone()
         };
         let open = |identity: &Identity| {
-            let fatal = Fatal::new(|reason| tracing::error!(reason, "the store failed"));
+            let fatal = Fatal::new(|reason| tracing::error!(reason, "the Raft store failed"));
             Store::open(&places.raft, identity.store(), Presence::MustExist, fatal)
         };
         let store = match open(&identity) {

@@ -11,7 +11,7 @@ pub fn ready() {
         return;
     };
     if let Err(error) = send(&to, b"READY=1") {
-        tracing::warn!(%error, "the service manager does not know that this daemon is ready");
+        tracing::warn!(%error, "failed to notify the service manager that the daemon is ready");
     }
 }
 

@@ -81,7 +81,7 @@ pub async fn serve(config: Config, options: Options) -> Result<(), Error> {
     match marker::claim(config.database.install().replaced(), &identity.cluster) {
         // The database must not stay down for it; a preview says that no release can be put there.
         Err(marker::Error::Io(error)) if error.is_not_writable() => {
-            tracing::error!(%error, source = %error.source, "no release can be installed here");
+            tracing::error!(%error, source = %error.source, "the install directory is not writable; releases cannot be installed");
         }
         claimed => drop(claimed.map_err(Error::Marker)?),
     }
@@ -91,8 +91,11 @@ pub async fn serve(config: Config, options: Options) -> Result<(), Error> {
     let listeners = Listeners::bind(&config).await?;
     // What the ledger says last, until the database was looked at: a restart changes nothing.
     let switch = match ledger_then.ready {
-        true => Switch::new(State::Ready, "as before this daemon started"),
-        false => Switch::new(State::Drained, "the node is in hand"),
+        true => Switch::new(State::Ready, "the node was ready before the daemon started"),
+        false => Switch::new(
+            State::Drained,
+            "the node was drained before the daemon started",
+        ),
     };
 
     let (fatal, mut died) = fatal();
@@ -135,7 +138,7 @@ pub async fn serve(config: Config, options: Options) -> Result<(), Error> {
     ending.cancel();
     let answered = async { while answering.join_next().await.is_some() {} };
     if timeout(ANSWERS_MAX, answered).await.is_err() {
-        tracing::warn!("some requests were not answered in time");
+        tracing::warn!("timed out waiting for in-flight requests during shutdown");
     }
     // Nobody listens any more when all has ended already.
     let _ = stop.send(true);
@@ -366,14 +369,14 @@ async fn settle(config: &Config, replica: &Replica, identity: &mut Identity) -> 
         };
         // Formed before a crash is formed.
         if let Err(error) = replica.member().init(seat).await {
-            tracing::debug!(%error, "consensus was begun before");
+            tracing::debug!(%error, "skipped Raft initialization");
         }
         // Set here and not by `cluster init`: only the build that applies the entry knows which
         // versions it supports.
         let version = Some(Supported::OURS.newest);
         let form = Command::FormCluster(FormCluster { version, ..founder });
         until(replica, form, |state| state.head.cluster.is_some()).await;
-        tracing::info!(cluster = identity.cluster, "the cluster is formed");
+        tracing::info!(cluster = identity.cluster, "created the cluster");
     }
     if identity.recovered {
         let incarnation = identity.incarnation;
@@ -387,7 +390,9 @@ async fn settle(config: &Config, replica: &Replica, identity: &mut Identity) -> 
             cluster(state) == Some(incarnation)
         })
         .await;
-        tracing::warn!("the cluster goes on from this member alone; remove those that are lost");
+        tracing::warn!(
+            "recovered the cluster with this member as its only voter; remove every other member with `aegis-updates cluster remove NODE`"
+        );
         identity.recovered = false;
         identity.save(data_dir).map_err(Error::Identity)?;
     }
@@ -410,7 +415,7 @@ async fn settle(config: &Config, replica: &Replica, identity: &mut Identity) -> 
 async fn until(replica: &Replica, command: Command, is_so: impl Fn(&state::State) -> bool) {
     while !is_so(&replica.state()) {
         if let Err(lost) = replica.submit(replica.own(command.clone())).await {
-            tracing::debug!(%lost, "the log does not know it yet");
+            tracing::debug!(%lost, "failed to commit the startup command; retrying");
         }
         sleep(FORM_AGAIN).await;
     }
@@ -436,14 +441,14 @@ async fn signalled() {
         signal(SignalKind::terminate()),
         signal(SignalKind::interrupt()),
     ) else {
-        tracing::error!("signals cannot be heard; end this daemon with SIGKILL");
+        tracing::error!("failed to install signal handlers; use SIGKILL to stop this daemon");
         return pending().await;
     };
     tokio::select! {
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}
     }
-    tracing::info!("ending; the database runs on");
+    tracing::info!("shutting down; the database keeps running");
 }
 
 pub(super) fn executor_places(config: &Config, places: &DataDirectory) -> executor::Places {

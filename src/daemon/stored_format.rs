@@ -58,6 +58,6 @@ pub async fn record_when_finalized(config: Config, replica: Replica) {
     });
     // Both files stay readable without the number, and the next start tries again.
     if let Err(error) = recorded.await {
-        tracing::warn!(%error, source = %error.source, "the stored format was not recorded");
+        tracing::warn!(%error, source = %error.source, "failed to record the stored format; will retry at the next start");
     }
 }

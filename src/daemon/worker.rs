@@ -55,7 +55,9 @@ impl Worker<'_> {
                 return Err(Error::Process(error));
             }
             // The driver goes on trying; the cluster hears of a database that is down.
-            Err(error) => tracing::error!(%error, "the database's parent is not there"),
+            Err(error) => {
+                tracing::error!(%error, "the database's process manager is unavailable; retrying")
+            }
         }
         let places = executor_places(self.config, self.places);
         let link = self.link.clone();

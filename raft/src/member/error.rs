@@ -31,7 +31,7 @@ pub enum Unavailable {
     #[error("the cluster has no quorum; nothing was changed")]
     QuorumLost,
     /// Nobody is known to lead, the leader is changing, or another leads than was asked for.
-    #[error("the cluster has no leader at this moment; nothing was changed")]
+    #[error("the cluster currently has no leader; nothing was changed")]
     NoLeader,
     /// This member cannot go on.
     #[error("this member is shutting down; nothing was changed")]
@@ -44,56 +44,56 @@ pub enum StartError {
     #[error(transparent)]
     Store(OpenError),
     /// A certificate, key or CA does not fit.
-    #[error("the member's credentials cannot be used: {0}")]
+    #[error("invalid member credentials: {0}")]
     Credentials(String),
     /// Timing or policy that consensus refuses.
-    #[error("the member's settings cannot be used: {0}")]
+    #[error("invalid Raft settings: {0}")]
     Settings(String),
-    #[error("the member could not start: {0}")]
+    #[error("failed to start the Raft member: {0}")]
     Fatal(String),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum InitError {
     /// The store already holds a log; forming is done once.
-    #[error("this member already holds a log; a cluster is formed once")]
+    #[error("this member already has a Raft log; a cluster can be initialized only once")]
     AlreadyFormed,
-    #[error("this member cannot go on: {0}")]
+    #[error("this member stopped after a fatal error: {0}")]
     Fatal(String),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum MembershipError {
-    #[error("this member does not lead")]
+    #[error("this member is not the leader")]
     NotLeader,
     /// One at a time.
     #[error("an earlier membership change is not committed yet")]
     InProgress,
     /// The change makes no sense for the present configuration; the text says why.
-    #[error("membership change refused: {0}")]
+    #[error("membership change rejected: {0}")]
     Refused(String),
     /// It may have been appended.
     #[error("the outcome of the membership change is unknown")]
     Unknown,
-    #[error("this member cannot go on: {0}")]
+    #[error("this member stopped after a fatal error: {0}")]
     Fatal(String),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum TransferError {
-    #[error("this member does not lead")]
+    #[error("this member is not the leader")]
     NotLeader,
     /// Not a voter, or this member itself; nothing was done.
-    #[error("cannot hand over: {0}")]
+    #[error("cannot transfer leadership: {0}")]
     BadTarget(String),
     /// The target did not catch up or did not answer in time; nothing was done.
-    #[error("not handed over, the target is not ready: {0}")]
+    #[error("cannot transfer leadership because the target is not ready: {0}")]
     TargetNotReady(String),
     /// The handoff was begun and somebody else leads now.
-    #[error("member {leader} took over instead, in term {term}")]
+    #[error("member {leader} became the leader instead, in term {term}")]
     WentElsewhere { leader: u64, term: u64 },
-    #[error("the handoff had no outcome in time; there may be no leader for some seconds")]
+    #[error("the leadership transfer timed out; the cluster may have no leader for a few seconds")]
     TimedOut,
-    #[error("this member cannot go on: {0}")]
+    #[error("this member stopped after a fatal error: {0}")]
     Fatal(String),
 }

@@ -30,7 +30,7 @@ impl Member {
             return if *known == node {
                 Ok(())
             } else {
-                refused(format!("member {id} is already {known}"))
+                refused(format!("member {id} already exists as {known}"))
             };
         }
         self.change(
@@ -92,7 +92,7 @@ impl Member {
         timeout: Duration,
     ) -> Result<(), MembershipError> {
         if !self.view().nodes.contains_key(&id) {
-            return refused(format!("there is no member {id}"));
+            return refused(format!("member {id} does not exist"));
         }
         self.change(
             ChangeMembers::SetNodes(BTreeMap::from([(id, node)])),
@@ -116,7 +116,7 @@ impl Member {
     fn check_leaves(&self, id: u64) -> Result<(), MembershipError> {
         if id == self.0.id {
             return refused(
-                "the leader cannot take its own vote; hand leadership over first".to_owned(),
+                "the leader cannot demote or remove itself; transfer leadership first".to_owned(),
             );
         }
         Ok(())
@@ -173,7 +173,9 @@ impl Member {
             match timeout_at(deadline, metrics.changed()).await {
                 Ok(Ok(())) => {}
                 Ok(Err(_)) => {
-                    return Err(MembershipError::Fatal("the core has stopped".to_owned()));
+                    return Err(MembershipError::Fatal(
+                        "the Raft core has stopped".to_owned(),
+                    ));
                 }
                 Err(_) => return Err(MembershipError::Unknown),
             }

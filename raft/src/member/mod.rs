@@ -163,7 +163,7 @@ impl Member {
         // Nobody listens any more when the tasks have ended already.
         let _ = self.0.stop.send(true);
         if let Err(error) = self.0.raft.shutdown().await {
-            tracing::error!(%error, "the core did not stop cleanly");
+            tracing::error!(%error, "the Raft core did not stop cleanly");
         }
         let tasks =
             std::mem::take(&mut *self.0.tasks.lock().unwrap_or_else(PoisonError::into_inner));
@@ -185,7 +185,7 @@ impl Member {
         if *self.0.participation.borrow() == Participation::Full
             && let Err(error) = reporter.tell(&mut BTreeMap::new()).await
         {
-            tracing::warn!(%error, "leaving without a last report");
+            tracing::warn!(%error, "failed to send the final progress report to peers before shutdown");
         }
     }
 
@@ -210,7 +210,7 @@ async fn close(disk: Arc<Disk>) {
         sleep(Duration::from_millis(5)).await;
     }
     if Arc::strong_count(&disk) > 1 {
-        tracing::warn!("the database is still in use at shutdown");
+        tracing::warn!("the Raft store is still in use at shutdown");
     }
     // It joins a thread and waits for background work; an error means that it panicked.
     let _ = off_runtime(move || disk.close()).await;

@@ -78,7 +78,7 @@ impl Monitor {
                 _ = quiet.tick() => self.shorten_log().await,
                 // The core has ended, and nobody told it to: a panic leaves a member that looks alive.
                 changed = metrics.changed() => if changed.is_err() {
-                    self.disk.fatal().trip("consensus has ended by itself");
+                    self.disk.fatal().trip("the Raft core stopped unexpectedly");
                     break;
                 },
                 changed = applied.changed() => if changed.is_err() { break },
@@ -102,7 +102,7 @@ impl Monitor {
         let busy = self.disk.busy_for();
         if busy > STALL_MAX {
             self.disk.fatal().trip(format_args!(
-                "the store has been stuck in one operation for {busy:?}"
+                "a Raft store operation has been blocked for {busy:?}"
             ));
         }
         // An image has the whole journal. Built at fixed distances, each would cost more than the one before for the same gain.
@@ -135,7 +135,7 @@ impl Monitor {
             Err(error) => self
                 .disk
                 .fatal()
-                .trip(format_args!("the core has died: {error}")),
+                .trip(format_args!("the Raft core failed: {error}")),
         }
     }
 }
@@ -181,7 +181,7 @@ mod tests {
                 certificate_pem: issued.unwrap(),
                 key_pem: request.key_pem,
             },
-            handler: Arc::new(|_, _| unreachable!("it is alone")),
+            handler: Arc::new(|_, _| unreachable!("a single member receives no peer requests")),
             joining: Arc::new(|_| false),
             anonymous_join: false,
             advertised: None,
@@ -210,7 +210,10 @@ mod tests {
         let member = Member::start(settings, store, Nothing, peers(listener));
         let member = member.await.unwrap();
         member.0.raft.shutdown().await.unwrap();
-        assert_eq!(told.recv().await.unwrap(), "consensus has ended by itself");
+        assert_eq!(
+            told.recv().await.unwrap(),
+            "the Raft core stopped unexpectedly"
+        );
         assert!(!member.view().running);
         member.shutdown().await;
     }

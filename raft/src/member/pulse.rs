@@ -88,7 +88,7 @@ impl Pulse {
             return;
         };
         if self.has_ended(leader.node).await && self.heard.lose(leader) {
-            tracing::info!(member = leader.node, "the leader's process has ended");
+            tracing::info!(member = leader.node, "the leader's process has exited");
             // A transfer request that names another member makes openraft drop the local leader lease.
             let farewell = TransferLeaderRequest::new(leader.into(), leader.node, None);
             let _ = self.raft.handle_transfer_leader(farewell).await;

@@ -39,7 +39,7 @@ impl Reporter {
         let life = async {
             tokio::select! {
                 _ = participation.wait_for(|now| *now == Participation::Outdated) => {}
-                ended = self.work() => tracing::debug!(?ended, "the store is closed"),
+                ended = self.work() => tracing::debug!(?ended, "stopped sending progress reports because the Raft store is closed"),
             }
             self.stand_aside().await;
         };
@@ -124,8 +124,8 @@ impl Reporter {
     async fn stand_aside(&self) {
         self.raft.runtime_config().elect(false);
         tracing::error!(
-            "others remember that this member acknowledged more than its store holds: it was put back from an older \
-             copy, or its disk lost writes. It neither votes nor acknowledges any more"
+            "this member's store is missing data that it acknowledged to its peers: it was restored \
+             from an older copy, or its disk lost writes. It no longer votes or acknowledges entries"
         );
         let mut metrics = self.raft.metrics();
         while !metrics.borrow_watched().state.is_leader() {
@@ -134,7 +134,7 @@ impl Reporter {
             }
         }
         let fatal = self.disk.fatal();
-        fatal.trip("this member leads with a store that is an older copy of itself");
+        fatal.trip("this member became the leader, but its store was restored from an older copy");
     }
 
     fn configured(&self) -> Configured {

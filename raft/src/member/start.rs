@@ -106,7 +106,7 @@ impl Member {
         let formed = self.0.raft.initialize(voters).await;
         formed.map_err(|error| match error.into_api_error() {
             Some(_) => InitError::AlreadyFormed,
-            None => InitError::Fatal("the core has stopped".to_owned()),
+            None => InitError::Fatal("the Raft core has stopped".to_owned()),
         })
     }
 }

@@ -19,11 +19,13 @@ impl Member {
         }
         if to == self.0.id {
             return Err(TransferError::BadTarget(format!(
-                "member {to} leads already"
+                "member {to} is already the leader"
             )));
         }
         if !view.voters.contains(&to) {
-            return Err(TransferError::BadTarget(format!("member {to} is no voter")));
+            return Err(TransferError::BadTarget(format!(
+                "member {to} is not a voter"
+            )));
         }
         let term = view.term;
         self.wait_ready(to, term, deadline).await?;
@@ -62,7 +64,7 @@ impl Member {
             progress.wait_for(|now| (now.term > term && now.leader.is_some()) || !now.running);
         let now = match timeout_at(deadline, decided).await {
             Err(_) => return Err(TransferError::TimedOut),
-            Ok(Err(_)) => return Err(TransferError::Fatal("the core has stopped".to_owned())),
+            Ok(Err(_)) => return Err(TransferError::Fatal("the Raft core has stopped".to_owned())),
             Ok(Ok(now)) => *now,
         };
         match now.leader {
@@ -71,7 +73,7 @@ impl Member {
                 leader,
                 term: now.term,
             }),
-            _ => Err(TransferError::Fatal("the core has stopped".to_owned())),
+            _ => Err(TransferError::Fatal("the Raft core has stopped".to_owned())),
         }
     }
 
@@ -89,8 +91,10 @@ impl Member {
             return;
         };
         match self.transfer_leader(*to, FAREWELL_MAX).await {
-            Ok(term) => tracing::info!(to, term, "leadership handed over before leaving"),
-            Err(error) => tracing::warn!(to, %error, "leaving without handing leadership over"),
+            Ok(term) => tracing::info!(to, term, "transferred leadership before shutdown"),
+            Err(error) => {
+                tracing::warn!(to, %error, "failed to transfer leadership before shutdown")
+            }
         }
     }
 }
@@ -98,15 +102,19 @@ impl Member {
 /// What speaks against handing over to `to` now.
 fn lacking(view: &ConsensusView, to: u64, contact_age_max: Duration) -> Option<String> {
     let Some(replication) = view.replication.get(&to) else {
-        return Some(format!("nothing is known of member {to} in this term"));
+        return Some(format!(
+            "member {to} has no replication status in this term"
+        ));
     };
     if replication.matched < view.last_log {
         let (has, of) = (replication.matched, view.last_log);
-        return Some(format!("member {to} has the log up to {has:?} of {of:?}"));
+        return Some(format!(
+            "member {to} has replicated the log up to {has:?} of {of:?}"
+        ));
     }
     match replication.last_contact_age {
         Some(age) if age <= contact_age_max => None,
-        Some(age) => Some(format!("member {to} answered last {age:?} ago")),
-        None => Some(format!("member {to} has not answered in this term")),
+        Some(age) => Some(format!("member {to} last responded {age:?} ago")),
+        None => Some(format!("member {to} has not responded in this term")),
     }
 }

@@ -113,7 +113,8 @@ impl RaftNetworkV2<Types> for Link {
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
         if self.lane == Lane::Append && self.network.quiet.now() {
-            let what = "no quorum: entries are held back so that others may elect";
+            let what =
+                "no quorum: replication is paused so that the other members can elect a leader";
             return Err(RPCError::Unreachable(Unreachable::from_string(what)));
         }
         let (kind, within) = match self.lane {
@@ -246,7 +247,7 @@ impl Link {
                         .map_or(0, |disk| disk.heard(self.to));
                     self.remember(heard + 1);
                 }
-                let what = "the member does not hold what it acknowledged";
+                let what = "the member is missing entries that it acknowledged";
                 return Err(RPCError::Unreachable(Unreachable::from_string(what)));
             }
             AppendAnswer::Conflict | AppendAnswer::Higher(_) => {}
@@ -355,7 +356,7 @@ impl Link {
                 .await?;
             if sent.is_some() && answer.bytes != expected {
                 let what = format!(
-                    "{} bytes of the image are there, not {expected}",
+                    "the member has {} bytes of the Raft snapshot, expected {expected}",
                     answer.bytes
                 );
                 return Err(RPCError::Network(NetworkError::from_string(what)));
@@ -376,15 +377,15 @@ impl Link {
         {
             InstallAnswer::Ballot(ballot) => Ok(SnapshotResponse::new(ballot.into())),
             InstallAnswer::Incomplete => Err(RPCError::Network(NetworkError::from_string(
-                "the image did not arrive as a whole",
+                "the member received an incomplete Raft snapshot",
             ))),
             InstallAnswer::Damaged => {
                 let whole = off_runtime(move || verify(&image)).await;
                 let ours = !matches!(whole, Ok(Ok(true)));
                 let what = if ours {
-                    "our image is damaged"
+                    "the local Raft snapshot is corrupt"
                 } else {
-                    "the image was damaged on its way"
+                    "the Raft snapshot was corrupted in transit"
                 };
                 tracing::error!(to = self.to, "{what}");
                 Err(RPCError::Unreachable(Unreachable::from_string(what)))
@@ -412,7 +413,7 @@ async fn read_chunk(image: &ImageFile, offset: u64) -> std::io::Result<Vec<u8>> 
         file.take(CHUNK as u64).read_to_end(&mut bytes)?;
         if bytes.is_empty() {
             return Err(std::io::Error::other(
-                "the image file is shorter than it was",
+                "the Raft snapshot file was truncated",
             ));
         }
         Ok(bytes)

@@ -181,7 +181,7 @@ impl Connections {
         }
         addresses.told.insert(id, address.to_owned());
         drop(addresses);
-        tracing::info!(member = id, address, known, "a member has moved");
+        tracing::info!(member = id, address, known, "a member's address changed");
         self.forget(id);
     }
 
@@ -234,7 +234,7 @@ impl Connections {
     pub(super) async fn connect(self: &Arc<Self>, to: u64, lane: Lane) -> Result<(), CallError> {
         let address = self.address(to).ok_or(CallError::NoAddress)?;
         let mut attempt = self.attempt(to, lane, address);
-        let gone = || CallError::NotSent("the attempt to connect was given up".to_owned());
+        let gone = || CallError::NotSent("the connection attempt was cancelled".to_owned());
         let outcome = attempt
             .wait_for(Option::is_some)
             .await
@@ -291,7 +291,8 @@ impl Connections {
                 key: self.addresses().keys.get(&to).copied(),
             };
             if !found.as_ref().is_some_and(|found| found.is(&expected)) {
-                let found = found.map_or("nobody".to_owned(), |found| found.to_string());
+                let found =
+                    found.map_or("an unidentified peer".to_owned(), |found| found.to_string());
                 return Err(format!("{address} is {found}, not {expected}"));
             }
             let http = speak(stream).await?;
@@ -335,7 +336,7 @@ async fn within<T>(
     address: &str,
     work: impl Future<Output = Result<T, String>>,
 ) -> Result<T, String> {
-    let late = || Err(format!("{address}: no connection within {limit:?}"));
+    let late = || Err(format!("{address}: connection timed out after {limit:?}"));
     timeout(limit, work).await.unwrap_or_else(|_| late())
 }
 

@@ -34,9 +34,9 @@ impl Contacts {
         let why = error.map(ToString::to_string);
         match (self.change(member, why), error) {
             (Some(Change::Lost), Some(error)) => {
-                tracing::warn!(member, %error, "a member is not reached");
+                tracing::warn!(member, %error, "member is unreachable");
             }
-            (Some(Change::Back), _) => tracing::info!(member, "a member is reached again"),
+            (Some(Change::Back), _) => tracing::info!(member, "member is reachable again"),
             _ => {}
         }
     }

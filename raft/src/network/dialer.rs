@@ -124,7 +124,7 @@ impl Dialer {
         };
         let late = || match sent.load(Ordering::Relaxed) {
             true => CallError::TimedOut,
-            false => CallError::NotSent("the deadline passed before it was connected".to_owned()),
+            false => CallError::NotSent("timed out while connecting".to_owned()),
         };
         timeout(within, called)
             .await
@@ -244,9 +244,9 @@ async fn exchange(
 impl fmt::Display for CallError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NoAddress => f.write_str("no address is known"),
+            Self::NoAddress => f.write_str("the member's address is unknown"),
             Self::NotSent(reason) | Self::NoAnswer(reason) => f.write_str(reason),
-            Self::TimedOut => f.write_str("the deadline passed"),
+            Self::TimedOut => f.write_str("the request timed out"),
         }
     }
 }

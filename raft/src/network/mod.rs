@@ -74,7 +74,7 @@ type Shown = (PeerIdentity, Option<[u8; 32]>);
 impl fmt::Display for PeerIdentity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Anonymous => f.write_str("a peer without certificate"),
+            Self::Anonymous => f.write_str("a peer without a certificate"),
             Self::Member(id) => write!(f, "member {id}"),
         }
     }

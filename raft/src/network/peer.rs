@@ -91,7 +91,7 @@ pub async fn ask_to_join(
             .map_err(|e| failed(&e))?;
         Ok(Response::from_parts(head, body.to_bytes()))
     };
-    let late = || JoinError(format!("{address} did not answer within {deadline:?}"));
+    let late = || JoinError(format!("{address} did not respond within {deadline:?}"));
     timeout(deadline, asked)
         .await
         .unwrap_or_else(|_| Err(late()))
@@ -104,20 +104,16 @@ pub struct JoinError(pub String);
 impl fmt::Display for PeerError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Unknown(to) => write!(f, "no address is known for member {to}"),
-            Self::NotSent { to, reason } => write!(f, "member {to} was not reached: {reason}"),
-            Self::NoAnswer { to, reason } => write!(f, "member {to} did not answer: {reason}"),
+            Self::Unknown(to) => write!(f, "the address of member {to} is unknown"),
+            Self::NotSent { to, reason } => write!(f, "member {to} is unreachable: {reason}"),
+            Self::NoAnswer { to, reason } => write!(f, "member {to} did not respond: {reason}"),
         }
     }
 }
 
 impl fmt::Display for JoinError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "the cluster could not be asked to let this host join: {}",
-            self.0
-        )
+        write!(f, "the join request failed: {}", self.0)
     }
 }
 

@@ -82,7 +82,7 @@ async fn hear(stream: &mut TcpStream) -> io::Result<Option<Named>> {
     let length = stream.read_u8().await?;
     let mut said = vec![0; length.into()];
     stream.read_exact(&mut said).await?;
-    let named: Option<(String, u64)> = decode("who one is", &said)?;
+    let named: Option<(String, u64)> = decode("peer identity", &said)?;
     Ok(named.map(|(cluster, member)| Named {
         cluster,
         member,

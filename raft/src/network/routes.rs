@@ -135,7 +135,7 @@ impl Routes {
             wire::READ_INDEX => self.read_index(body).await,
             _ => Err(Refused(
                 StatusCode::NOT_FOUND,
-                format!("{path} is no route of this version"),
+                format!("this daemon version does not support the route {path}"),
             )),
         }
     }
@@ -298,7 +298,10 @@ fn own(sender: u64, ballot: &Ballot) -> Result<(), Refused> {
     if ballot.node == sender {
         return Ok(());
     }
-    let reason = format!("member {sender} may not speak for member {}", ballot.node);
+    let reason = format!(
+        "member {sender} may not send requests on behalf of member {}",
+        ballot.node
+    );
     Err(Refused(StatusCode::FORBIDDEN, reason))
 }
 

@@ -62,7 +62,7 @@ pub(crate) async fn serve(
                 }
             }
             Err(error) => {
-                tracing::warn!(%error, "the member listener could not accept a connection");
+                tracing::warn!(%error, "failed to accept a peer connection");
                 sleep(ACCEPT_REST).await;
             }
         }
@@ -96,7 +96,7 @@ async fn connection(
     let served = tokio::select! {
         served = served => served,
         () = trust.ended() => {
-            tracing::info!(%identity, "a connection ended with the CA that its caller was known by");
+            tracing::info!(%identity, "closed a peer connection because its CA is no longer trusted");
             return;
         }
     };
@@ -105,7 +105,7 @@ async fn connection(
         doors.routes.ended(member);
     }
     if let Err(error) = served {
-        tracing::debug!(%error, %identity, "a peer connection ended");
+        tracing::debug!(%error, %identity, "a peer connection closed with an error");
     }
 }
 
@@ -124,7 +124,7 @@ impl Doors {
             PeerIdentity::Anonymous => {
                 return refusal(
                     StatusCode::FORBIDDEN,
-                    "a peer without certificate may only join",
+                    "a peer without a certificate may only send join requests",
                 );
             }
             PeerIdentity::Member(member) => member,
@@ -135,11 +135,11 @@ impl Doors {
             Standing::Impostor => {
                 tracing::error!(
                     member,
-                    "somebody else's key under a member's name was refused"
+                    "rejected a peer whose key does not match the member that it claims to be"
                 );
                 return refusal(
                     StatusCode::FORBIDDEN,
-                    "this is not the key with which that member joined",
+                    "the key does not match the one that this member joined with",
                 );
             }
             Standing::Removed => false,
@@ -148,10 +148,10 @@ impl Doors {
             Standing::Newer => raft || path == JOIN || (self.joining)(member),
         };
         if !admitted {
-            tracing::warn!(member, path, "a peer that is no member was refused");
+            tracing::warn!(member, path, "rejected a peer that is not a member");
             return refusal(
                 StatusCode::FORBIDDEN,
-                "no member of this cluster; who was removed joins anew, after `aegis-updates node leave`",
+                "not a member of this cluster; if this host was removed, run `aegis-updates node leave` on it and join again",
             );
         }
         if raft {

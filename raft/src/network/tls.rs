@@ -111,8 +111,8 @@ impl Trust {
         match self {
             Self::Roots(_) => error,
             Self::Fingerprint(_) => Error::General(format!(
-                "this member does not belong to the CA that the join token names ({error}); if the cluster's CA was \
-                 replaced since, make a new one: `aegis-updates cluster join-token`"
+                "the member's certificate was not issued by the CA in the join token ({error}); if the \
+                 CA has been rotated, create a new token with `aegis-updates cluster join-token`"
             )),
         }
     }
@@ -186,7 +186,7 @@ fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, pki::Error> {
     let found = found.map_err(unusable)?;
     if found.is_empty() {
         return Err(pki::Error(
-            "there is no certificate where one must be".to_owned(),
+            "no certificate found in the PEM data".to_owned(),
         ));
     }
     Ok(found)
@@ -201,5 +201,5 @@ fn roots_of(authorities: Vec<CertificateDer<'static>>) -> Result<RootCertStore, 
 }
 
 fn unusable(error: impl std::fmt::Display) -> pki::Error {
-    pki::Error(format!("the certificates cannot be used: {error}"))
+    pki::Error(format!("invalid certificates: {error}"))
 }

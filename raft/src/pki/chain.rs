@@ -59,9 +59,9 @@ pub fn is_valid_at(certificate_pem: &str, at: SystemTime) -> bool {
 /// From when and until when the first certificate counts.
 pub(super) fn validity(certificate_pem: &str) -> Result<(SystemTime, SystemTime), Error> {
     let der = CertificateDer::from_pem_slice(certificate_pem.as_bytes())
-        .map_err(failed("reading the certificate"))?;
+        .map_err(failed("parse the certificate"))?;
     let (_, certificate) =
-        x509_parser::parse_x509_certificate(&der).map_err(failed("reading the certificate"))?;
+        x509_parser::parse_x509_certificate(&der).map_err(failed("parse the certificate"))?;
     let time = |seconds: i64| {
         SystemTime::UNIX_EPOCH + Duration::from_secs(u64::try_from(seconds).unwrap_or(0))
     };

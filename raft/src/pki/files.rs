@@ -13,7 +13,7 @@ pub(super) fn read(path: &Path) -> Result<Option<String>, Error> {
     match fs::read_to_string(path) {
         Ok(text) => Ok(Some(text)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(Error(format!("{} cannot be read: {error}", path.display()))),
+        Err(error) => Err(Error(format!("failed to read {}: {error}", path.display()))),
     }
 }
 
@@ -40,5 +40,5 @@ pub(super) fn write_durably(path: &Path, bytes: &[u8]) -> Result<(), Error> {
         sync_directory(path.parent().unwrap_or(Path::new(".")))
     })();
     written
-        .map_err(|error: io::Error| Error(format!("{} cannot be written: {error}", path.display())))
+        .map_err(|error: io::Error| Error(format!("failed to write {}: {error}", path.display())))
 }

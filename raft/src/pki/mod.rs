@@ -68,7 +68,7 @@ pub struct Error(pub String);
 impl Authority {
     /// Makes a CA for `cluster`: ECDSA P-256, ten years.
     pub fn create(cluster: &str, now: SystemTime) -> Result<Self, Error> {
-        let key = KeyPair::generate().map_err(failed("making the CA's key"))?;
+        let key = KeyPair::generate().map_err(failed("generate the CA key"))?;
         let mut params = CertificateParams::default();
         params.distinguished_name.push(
             DnType::CommonName,
@@ -80,7 +80,7 @@ impl Authority {
         params.not_after = (now + AUTHORITY_LIFETIME).into();
         let certificate = params
             .self_signed(&key)
-            .map_err(failed("signing the CA's certificate"))?;
+            .map_err(failed("sign the CA certificate"))?;
         Ok(Self {
             certificate_pem: certificate.pem(),
             key_pem: key.serialize_pem(),
@@ -89,23 +89,25 @@ impl Authority {
 
     /// A CA that somebody has already. Every voter will hold its key. Refused unless members can use what it signs now.
     pub fn given(certificate_pem: &str, key_pem: &str, now: SystemTime) -> Result<Self, Error> {
-        let key = KeyPair::from_pem(key_pem).map_err(failed("reading the CA's key"))?;
+        let key = KeyPair::from_pem(key_pem).map_err(failed("parse the CA key"))?;
         let blocks = chain::blocks(certificate_pem);
         let [certificate_pem] = blocks.as_slice() else {
             let found = blocks.len();
             return Err(Error(format!(
-                "give the CA's certificate alone, as PEM; there are {found}"
+                "expected exactly one PEM block with the CA certificate, found {found}"
             )));
         };
         let der = CertificateDer::from_pem_slice(certificate_pem.as_bytes())
-            .map_err(failed("reading the CA's certificate"))?;
+            .map_err(failed("parse the CA certificate"))?;
         let (_, certificate) = x509_parser::parse_x509_certificate(&der)
-            .map_err(failed("reading the CA's certificate"))?;
+            .map_err(failed("parse the CA certificate"))?;
         if !certificate.is_ca() {
-            return Err(Error("the certificate is not a CA's".to_owned()));
+            return Err(Error("the certificate is not a CA certificate".to_owned()));
         }
         if certificate.public_key().raw != key.subject_public_key_info() {
-            return Err(Error("the key is not that certificate's".to_owned()));
+            return Err(Error(
+                "the key does not match the CA certificate".to_owned(),
+            ));
         }
         let given = Self {
             certificate_pem: certificate_pem.clone(),
@@ -114,7 +116,7 @@ impl Authority {
         let request = Request::create()?;
         let tried = given.issue(&request.csr_pem, "given", 1, &[], now)?;
         if !is_signed_by(&tried, certificate_pem, now) || !is_valid_at(certificate_pem, now) {
-            let why = "members could not use what this CA signs; is it valid now?";
+            let why = "certificates signed by this CA fail verification; check that it is currently valid";
             return Err(Error(why.to_owned()));
         }
         Ok(given)
@@ -131,10 +133,10 @@ impl Authority {
         now: SystemTime,
     ) -> Result<String, Error> {
         let request = CertificateSigningRequestParams::from_pem(csr_pem)
-            .map_err(failed("reading the signing request"))?;
-        let key = KeyPair::from_pem(&self.key_pem).map_err(failed("reading the CA's key"))?;
+            .map_err(failed("parse the signing request"))?;
+        let key = KeyPair::from_pem(&self.key_pem).map_err(failed("parse the CA key"))?;
         let issuer = Issuer::from_ca_cert_pem(&self.certificate_pem, key)
-            .map_err(failed("reading the CA's certificate"))?;
+            .map_err(failed("parse the CA certificate"))?;
 
         let mut params = CertificateParams::default();
         params
@@ -155,7 +157,7 @@ impl Authority {
         params.use_authority_key_identifier_extension = true;
         let certificate = params
             .signed_by(&request.public_key, &issuer)
-            .map_err(failed("signing the certificate"))?;
+            .map_err(failed("sign the certificate"))?;
         Ok(certificate.pem())
     }
 
@@ -184,23 +186,23 @@ impl Authority {
 impl Request {
     /// A new key and a request for it. The names in it are of no consequence: the CA sets them.
     pub fn create() -> Result<Self, Error> {
-        let key = KeyPair::generate().map_err(failed("making the member's key"))?;
+        let key = KeyPair::generate().map_err(failed("generate the member key"))?;
         Self::for_key(&key)
     }
 
     /// A request for the key that a member has: it gets another certificate, and stays who it is.
     pub fn again(credentials: &Credentials) -> Result<Self, Error> {
         let key = KeyPair::from_pem(&credentials.key_pem);
-        Self::for_key(&key.map_err(failed("reading the member's key"))?)
+        Self::for_key(&key.map_err(failed("parse the member key"))?)
     }
 
     fn for_key(key: &KeyPair) -> Result<Self, Error> {
         let request = CertificateParams::default()
             .serialize_request(key)
-            .map_err(failed("making the signing request"))?;
+            .map_err(failed("create the signing request"))?;
         let csr_pem = request
             .pem()
-            .map_err(failed("writing the signing request"))?;
+            .map_err(failed("encode the signing request"))?;
         Ok(Self {
             csr_pem,
             key_pem: key.serialize_pem(),
@@ -223,8 +225,8 @@ impl Credentials {
 
     /// The member's public key (X.509 `SubjectPublicKeyInfo`, DER), and its signature of `message`.
     pub fn sign(&self, message: &[u8]) -> Result<(Vec<u8>, Vec<u8>), Error> {
-        let key = KeyPair::from_pem(&self.key_pem).map_err(failed("reading the member's key"))?;
-        let signature = key.sign(message).map_err(failed("signing"))?;
+        let key = KeyPair::from_pem(&self.key_pem).map_err(failed("parse the member key"))?;
+        let signature = key.sign(message).map_err(failed("sign the message"))?;
         Ok((key.subject_public_key_info(), signature))
     }
 
@@ -245,16 +247,16 @@ impl Credentials {
 /// SHA-256 over the CA certificate's DER form: what a join token carries.
 pub fn fingerprint(authority_pem: &str) -> Result<[u8; 32], Error> {
     let der = CertificateDer::from_pem_slice(authority_pem.as_bytes())
-        .map_err(failed("reading the CA's certificate"))?;
+        .map_err(failed("parse the CA certificate"))?;
     Ok(fingerprint_of(&der))
 }
 
 /// SHA-256 over the public key in a signing request: by it a member is known for ever.
 pub fn public_key(csr_pem: &str) -> Result<[u8; 32], Error> {
     let request = CertificateSigningRequestDer::from_pem_slice(csr_pem.as_bytes())
-        .map_err(failed("reading the signing request"))?;
+        .map_err(failed("parse the signing request"))?;
     let (_, request) = X509CertificationRequest::from_der(&request)
-        .map_err(failed("reading the signing request"))?;
+        .map_err(failed("parse the signing request"))?;
     let key = &request.certification_request_info.subject_pki;
     Ok(Sha256::digest(key.raw).into())
 }
@@ -268,7 +270,7 @@ fn subject_names(cluster: &str, member: u64, hosts: &[String]) -> Result<Vec<San
     let mut names = vec![SanType::URI(
         uri.as_str()
             .try_into()
-            .map_err(failed("naming the member in a certificate"))?,
+            .map_err(failed("add the member name to the certificate"))?,
     )];
     for host in hosts {
         names.push(match host.parse::<IpAddr>() {
@@ -276,7 +278,7 @@ fn subject_names(cluster: &str, member: u64, hosts: &[String]) -> Result<Vec<San
             Err(_) => SanType::DnsName(
                 host.as_str()
                     .try_into()
-                    .map_err(failed("naming the host in a certificate"))?,
+                    .map_err(failed("add the host name to the certificate"))?,
             ),
         });
     }
@@ -284,7 +286,7 @@ fn subject_names(cluster: &str, member: u64, hosts: &[String]) -> Result<Vec<San
 }
 
 fn failed<E: fmt::Display>(doing: &'static str) -> impl Fn(E) -> Error {
-    move |error| Error(format!("{doing} failed: {error}"))
+    move |error| Error(format!("failed to {doing}: {error}"))
 }
 
 impl fmt::Display for Error {

@@ -57,10 +57,10 @@ impl Database {
     /// A value of the `meta` column.
     pub(super) fn meta<T: serde::de::DeserializeOwned>(&self, key: &[u8]) -> io::Result<Option<T>> {
         self.fatal.check()?;
-        let found = self.done("reading", self.db.get_pinned_cf(self.column(META)?, key))?;
+        let found = self.done("read", self.db.get_pinned_cf(self.column(META)?, key))?;
         let name = String::from_utf8_lossy(key);
         found
-            .map(|bytes| self.ended("reading", decode(&name, &bytes)))
+            .map(|bytes| self.ended("read", decode(&name, &bytes)))
             .transpose()
     }
 
@@ -82,26 +82,26 @@ impl Database {
     pub(super) fn column(&self, name: &str) -> io::Result<&ColumnFamily> {
         self.db
             .cf_handle(name)
-            .ok_or_else(|| io::Error::other(format!("the store has no column {name}")))
+            .ok_or_else(|| io::Error::other(format!("the Raft store has no column family {name}")))
     }
 
     /// Writes to memory. Survives the death of the process after the next [`Database::flush`], and a power cut after the
     /// next [`Database::sync`]; what is lost before is the end of what was written, never its middle.
     pub(super) fn write(&self, batch: WriteBatch) -> io::Result<()> {
         self.fatal.check()?;
-        self.busy(|| self.done("writing", self.db.write(batch)))
+        self.busy(|| self.done("write to", self.db.write(batch)))
     }
 
     /// Puts everything written before into the file, which the kernel writes to the disk when it likes.
     pub(super) fn flush(&self) -> io::Result<()> {
         self.fatal.check()?;
-        self.busy(|| self.done("writing", self.db.flush_wal(false)))
+        self.busy(|| self.done("write to", self.db.flush_wal(false)))
     }
 
     /// Makes everything written before durable.
     pub(super) fn sync(&self) -> io::Result<()> {
         self.fatal.check()?;
-        self.busy(|| self.done("syncing", self.db.flush_wal(true)))
+        self.busy(|| self.done("sync", self.db.flush_wal(true)))
     }
 
     /// Rows with `from <= key < to`, forwards or from the end backwards.
@@ -121,7 +121,7 @@ impl Database {
             IteratorMode::From(from, Direction::Forward)
         };
         let rows = self.db.iterator_cf_opt(self.column(column)?, options, mode);
-        Ok(Box::new(rows.map(|row| self.done("reading", row))))
+        Ok(Box::new(rows.map(|row| self.done("read", row))))
     }
 
     /// The whole of a column.
@@ -150,7 +150,7 @@ impl Database {
     fn ended<T>(&self, doing: &str, result: io::Result<T>) -> io::Result<T> {
         result.inspect_err(|error| {
             self.fatal
-                .trip(format_args!("{doing} the store failed: {error}"))
+                .trip(format_args!("failed to {doing} the Raft store: {error}"))
         })
     }
 }

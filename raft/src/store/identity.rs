@@ -60,7 +60,7 @@ impl fmt::Display for OpenError {
         match self {
             Self::Empty { dir, expected } => write!(
                 f,
-                "{} holds no store, but {expected} had one; an emptied member must not come back under its old id: remove it from the cluster and join it anew",
+                "the Raft store of {expected} is missing from {}; a member that lost its store cannot reuse its ID. Run `aegis-updates cluster remove NODE` on another member, then join this host again",
                 dir.display()
             ),
             Self::Foreign {
@@ -70,7 +70,7 @@ impl fmt::Display for OpenError {
             } => {
                 write!(
                     f,
-                    "{} holds the store of {found}, not of {expected}; point the daemon at its own data directory",
+                    "{} contains the Raft store of {found}, expected {expected}; configure the daemon with its own data directory",
                     dir.display()
                 )
             }
@@ -80,12 +80,12 @@ impl fmt::Display for OpenError {
                 supported,
             } => write!(
                 f,
-                "{} was written by a newer version (store format {found}, this one reads up to {supported}); start the newer daemon",
+                "{} was written by a newer version (store format {found}; this version supports up to {supported}); start the newer daemon",
                 dir.display()
             ),
             Self::Unreadable { dir, reason } => write!(
                 f,
-                "the store in {} cannot be opened: {reason}",
+                "failed to open the Raft store in {}: {reason}",
                 dir.display()
             ),
         }

@@ -197,7 +197,7 @@ impl LogStore {
             let found = index_of(&row_key);
             if expected.is_some() && expected != found {
                 return Err(self.0.damaged(format!(
-                    "the log has a hole: {expected:?} expected, {found:?} found"
+                    "the Raft log has a gap: expected entry {expected:?}, found {found:?}"
                 )));
             }
             expected = found.map(|index| index + 1);

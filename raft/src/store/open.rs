@@ -126,7 +126,7 @@ pub(super) fn read_format_file(dir: &Path) -> Result<Option<u32>, OpenError> {
     let found = text
         .trim()
         .parse()
-        .map_err(|_| unreadable(dir, format!("its format file says {text:?}")))?;
+        .map_err(|_| unreadable(dir, format!("invalid content in the format file: {text:?}")))?;
     check_format(dir, found)?;
     Ok(Some(found))
 }

@@ -21,7 +21,9 @@ impl Store {
         next.incarnation += 1;
         let mut membership = self.newest_membership()?;
         if !membership.contains(next.member) {
-            return Err(io::Error::other("this member was never part of the group"));
+            return Err(io::Error::other(
+                "this member is not in the stored Raft membership",
+            ));
         }
         membership.voters = vec![[next.member].into()];
         let last = disk.last_log_id().map(Position::from);

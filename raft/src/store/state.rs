@@ -184,7 +184,7 @@ impl StateMachine {
         let rows = catch_unwind(AssertUnwindSafe(|| self.application.take_rows()));
         let rows = rows.map_err(|_| {
             self.disk
-                .damaged("writing the state down panicked".to_owned())
+                .damaged("serializing the state panicked".to_owned())
         })?;
         self.put(rows, batch)?;
         (self.unwritten, self.is_due) = (0, false);

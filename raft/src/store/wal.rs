@@ -45,7 +45,7 @@ impl Wal {
             None => Some(done),
         };
         if let Some(done) = refused {
-            done(Err(io::Error::other("the store is closed")));
+            done(Err(io::Error::other("the Raft store is closed")));
         }
     }
 
@@ -67,7 +67,7 @@ impl Wal {
         }));
         receiver
             .await
-            .map_err(|_| io::Error::other("the store was closed during a sync"))?
+            .map_err(|_| io::Error::other("the Raft store was closed during a sync"))?
     }
 
     /// Ends the thread after what is queued, and waits for it.

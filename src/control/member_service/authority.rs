@@ -106,7 +106,7 @@ impl MemberService {
         let newest = self.newest().filter(|_| votes)?;
         let held = self.held.lock();
         let held = held.keys.authority(newest)?;
-        tracing::info!(%to, "a voter got the CA's key");
+        tracing::info!(%to, "sent the CA key to a voter");
         Some((held.certificate_pem.clone(), held.key_pem.clone()))
     }
 
@@ -172,7 +172,7 @@ impl MemberService {
         let authority = self
             .held
             .issuer()
-            .ok_or("this host does not trust the CA of its own certificate")?;
+            .ok_or("this host does not trust the CA that issued its certificate")?;
         let issued = self.ask_certificate(credentials, authority).await?;
         if !pki::is_signed_by(&issued, &credentials.authority_pem, self.wall_time()) {
             return Err("the renewed certificate is not valid for the cluster's CA".to_owned());
@@ -191,10 +191,10 @@ impl MemberService {
         if step.phase == Phase::Trust {
             // Its certificates are valid as long as it is: nobody shows one before every clock agrees.
             if !pki::is_valid_at(certificate_pem, self.wall_time()) {
-                return Err("by this host's clock the new CA is not valid".to_owned());
+                return Err("the new CA certificate is not valid at this host's current time; check its clock".to_owned());
             }
             let old = shown.and_then(|shown| keys.credentials.trusted(*shown.as_bytes()));
-            let old = old.ok_or("this host does not trust the CA of its own certificate")?;
+            let old = old.ok_or("this host does not trust the CA that issued its certificate")?;
             keys.credentials.authority_pem = format!("{old}{certificate_pem}");
             return Ok(());
         }
@@ -203,7 +203,7 @@ impl MemberService {
                 .ask_certificate(&keys.credentials, step.authority)
                 .await?;
             if !pki::is_signed_by(&issued, certificate_pem, self.wall_time()) {
-                return Err("what was issued here is no valid certificate of the new CA".to_owned());
+                return Err("the issued certificate is not valid for the new CA".to_owned());
             }
             keys.credentials.certificate_pem = issued;
         }
@@ -233,7 +233,7 @@ impl MemberService {
         let issued = self.ask_voters(wire::CERTIFY, &ask, |issued| issued);
         issued
             .await
-            .ok_or_else(|| "no voter that can sign for the new CA was reached".to_owned())
+            .ok_or_else(|| "failed to reach a voter that can sign with the new CA".to_owned())
     }
 
     async fn fetch(&self, wanted: Digest) -> Result<Authority, String> {
@@ -248,7 +248,7 @@ impl MemberService {
         };
         let got = self.ask_voters(wire::AUTHORITY, &(), taken);
         got.await
-            .ok_or_else(|| "no voter that holds the CA's key was reached".to_owned())
+            .ok_or_else(|| "failed to reach a voter that has the CA key".to_owned())
     }
 
     /// Until one has what is wanted.
@@ -319,7 +319,7 @@ impl MemberService {
             Err(error) => return refused(error.to_string()),
         };
         let Some(authority) = id(&new).filter(|new| Some(*new) != self.held.issuer()) else {
-            return refused("this is the CA in force".to_owned());
+            return refused("the cluster already uses this CA".to_owned());
         };
         let command = Command::ReplaceAuthority(ReplaceAuthority {
             certificate_pem: new.certificate_pem.clone(),

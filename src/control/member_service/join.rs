@@ -29,7 +29,7 @@ impl MemberService {
         match from {
             PeerIdentity::Anonymous => self.hand_on(ask).await,
             PeerIdentity::Member(_) => {
-                JoinAnswer::NoAuthority("this member does not hold the CA's key".to_owned())
+                JoinAnswer::NoAuthority("this member does not have the CA key".to_owned())
             }
         }
     }
@@ -56,7 +56,7 @@ impl MemberService {
                 cluster,
             }) => (member, incarnation, cluster),
             Ok(other) => {
-                let detail = format!("joining was answered with {other:?}");
+                let detail = format!("unexpected reply to a join request: {other:?}");
                 let refusal = Refusal::Internal { detail };
                 return JoinAnswer::NotAdmitted(WriteError::Refused(refusal));
             }
@@ -70,13 +70,13 @@ impl MemberService {
         // From the entry on a replacement of the CA waits for this host. It must begin with what the others show now.
         let is_known = self.replica.read().await.is_ok();
         let Some(authority) = self.signer().filter(|_| is_known) else {
-            let why = "this member cannot tell which CA signs now".to_owned();
+            let why = "this member cannot determine the current signing CA".to_owned();
             return JoinAnswer::NoAuthority(why);
         };
         let now = self.wall_time();
         match authority.issue(&ask.csr_pem, &group.group(), member.0, &[host], now) {
             Ok(certificate_pem) => {
-                tracing::info!(%member, "a host was admitted");
+                tracing::info!(%member, "a new member joined the cluster");
                 JoinAnswer::Admitted(Admitted {
                     cluster,
                     incarnation,
@@ -93,7 +93,7 @@ impl MemberService {
         let me = self.replica.me();
         let others: Vec<_> = self.replica.consensus().nodes.into_keys().collect();
         let peers = self.replica.member().peer_client();
-        let mut last = "no other member is known".to_owned();
+        let mut last = "no other members are known".to_owned();
         for other in others.into_iter().map(MemberId).filter(|id| *id != me) {
             match client::ask(&peers, other, JOIN, &ask, HAND_ON_TIMEOUT).await {
                 Ok(JoinAnswer::NoAuthority(reason)) => last = reason,
@@ -102,7 +102,7 @@ impl MemberService {
             }
         }
         JoinAnswer::NoAuthority(format!(
-            "no member that holds the CA's key was reached: {last}"
+            "failed to reach a member that has the CA key: {last}"
         ))
     }
 }

@@ -113,7 +113,7 @@ impl MemberService {
                 }))
             }
             Err(error) => {
-                tracing::warn!(%to, %error, "leadership was not handed over as asked");
+                tracing::warn!(%to, %error, "failed to transfer leadership to the requested member");
                 Err(WriteError::OutcomeUnknown)
             }
         })
@@ -129,7 +129,8 @@ impl MemberService {
             return match self.hand_over_to_any().await {
                 true => Answer::NotLeader,
                 false => Answer::Known(Err(WriteError::Refused(Refusal::WouldLoseQuorum {
-                    detail: "this member leads, and no other voter can take over".to_owned(),
+                    detail: "this member is the leader, and no other voter can take over"
+                        .to_owned(),
                 }))),
             };
         }
@@ -208,7 +209,7 @@ impl MemberService {
                 return Err(WriteError::OutcomeUnknown);
             }
             Err(ref error) => {
-                tracing::warn!(?change, %error, "a membership change was given up");
+                tracing::warn!(?change, %error, "aborted a membership change");
                 false
             }
         };
@@ -240,7 +241,7 @@ impl MemberService {
         match member.finish(retain, CHANGE_TIMEOUT).await {
             Ok(()) => Ok(Reply::Done),
             Err(error) => {
-                tracing::warn!(%error, "a change that was half done is not finished");
+                tracing::warn!(%error, "failed to complete an interrupted membership change");
                 Err(WriteError::OutcomeUnknown)
             }
         }
@@ -270,9 +271,9 @@ impl MemberService {
             .replica
             .submit(self.replica.own(Command::MoveNode(now)));
         match told.await {
-            Ok(_) => tracing::info!("the cluster knows where this host is now"),
+            Ok(_) => tracing::info!("announced this host's new addresses to the cluster"),
             Err(error) => {
-                tracing::warn!(%error, "the cluster does not know yet that this host moved")
+                tracing::warn!(%error, "failed to announce this host's new addresses; retrying")
             }
         }
     }
@@ -312,14 +313,16 @@ impl MemberService {
                 let raft = self.replica.member();
                 let moved = raft.set_node(member.0, seat, CHANGE_TIMEOUT).await;
                 moved.map(|()| Reply::Done).map_err(|error| {
-                    tracing::warn!(%member, %error, "a member's new address is not in force yet");
+                    tracing::warn!(%member, %error, "failed to apply a member's new address; retrying");
                     WriteError::OutcomeUnknown
                 })
             }
         };
         match done {
-            Ok(_) => tracing::info!(?chore, "membership brought up to date"),
-            Err(error) => tracing::debug!(?chore, %error, "membership is not up to date yet"),
+            Ok(_) => tracing::info!(?chore, "updated the Raft membership"),
+            Err(error) => {
+                tracing::debug!(?chore, %error, "failed to update the Raft membership; retrying")
+            }
         }
     }
 }
@@ -336,7 +339,10 @@ pub async fn keep(member_service: Arc<MemberService>, mut stop: watch::Receiver<
             if let Some(why) = &why
                 && in_vain.as_ref().is_none_or(|(_, said)| said != why)
             {
-                tracing::warn!(why, "this host's keys are not as the cluster wants them");
+                tracing::warn!(
+                    why,
+                    "failed to update this host's certificates and keys; retrying"
+                );
             }
             in_vain = why.map(|why| (Instant::now(), why));
         }
@@ -369,7 +375,7 @@ fn leaves_quorum(
     }
     let of = voters.len();
     Err(Refusal::WouldLoseQuorum {
-        detail: format!("of its {of} voters {has} would answer, and {wants} are needed"),
+        detail: format!("only {has} of {of} voters would be reachable, and a quorum needs {wants}"),
     })
 }
 

@@ -137,7 +137,7 @@ impl MemberService {
                 match client::ask(&peers, to, wire::SAMPLE, &ask, SAMPLE_TIMEOUT).await {
                     Ok(answer) => answer,
                     Err(error) => {
-                        tracing::debug!(%to, %error, "a sample did not arrive");
+                        tracing::debug!(%to, %error, "failed to send a health sample to the leader");
                         return;
                     }
                 }

@@ -138,35 +138,38 @@ fn cautions(
 ) -> Vec<String> {
     let mut cautions = attention::cautions(state, view);
     if strategy.hard_fork {
-        let what =
-            "all nodes stop before the first one starts again: nobody is served for that while";
+        let what = "all nodes stop before any node restarts, so the database is unavailable during that time";
         cautions.insert(0, what.to_owned());
     }
     for live in state.live_plans() {
-        cautions.push(format!("plan {} is live, too: they take turns", live.id));
+        cautions.push(format!(
+            "plan {} is also active; the plans will take turns",
+            live.id
+        ));
     }
     match strategy.canary {
         0 => {}
-        1 => cautions.push("after the first node it waits for your word".to_owned()),
+        1 => cautions
+            .push("the plan waits for `aegis-updates plan resume` after the first node".to_owned()),
         count => cautions.push(format!(
-            "after the first {count} nodes it waits for your word"
+            "the plan waits for `aegis-updates plan resume` after the first {count} nodes"
         )),
     }
     if release.is_some_and(Release::has_no_way_back) {
         let but = if strategy.snapshot {
-            " but to the backups"
+            " except by restoring the database backups"
         } else {
             ""
         };
-        cautions.push(format!("it changes the data for good: once the first node restarts there is NO WAY BACK{but}, and a node that fails stays down"));
+        cautions.push(format!("this release changes the data irreversibly: once the first node restarts, it CANNOT BE ROLLED BACK{but}, and a node that fails stays down"));
     }
     if strategy.snapshot {
-        let what = "`rollback --restore` needs `hooks.restore` on each host; a backup of Aegis 0.2 or 0.3 has no SQL tables, time series, graphs or users";
+        let what = "`aegis-updates rollback --restore` requires `hooks.restore` on every host; database backups of Aegis 0.2 and 0.3 do not include SQL tables, time series, graphs or users";
         cautions.push(what.to_owned());
     }
     if let Some(newer) = release.and_then(|release| no_return::after(state, release)) {
         cautions.push(format!(
-            "{} has changed the data for good: this release cannot read them, unless you have put a backup in their place",
+            "{} changed the data irreversibly: this release cannot read it unless you have restored an earlier backup",
             newer.version
         ));
     }

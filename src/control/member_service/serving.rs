@@ -213,7 +213,7 @@ impl Service for MemberService {
                 self.replica.timeouts().read,
             );
             let asked = client::ask(&peers, of, wire::LOG, &lines, within).await;
-            asked.map_err(|why| format!("its daemon does not answer: {why}"))?
+            asked.map_err(|why| format!("the node's daemon is unreachable: {why}"))?
         })
     }
 
@@ -268,7 +268,7 @@ impl Service for MemberService {
             let read = off_runtime(move || replica.journal(order, after, limit)).await;
             let read = read.map(|records| records.into_iter().map(Arc::new).collect());
             read.map_err(|error| {
-                tracing::error!(%error, "the journal cannot be read");
+                tracing::error!(%error, "failed to read the journal");
                 Unavailable::ShuttingDown
             })
         })

@@ -23,7 +23,7 @@ impl MemberService {
             within_ms,
         } = ask;
         if !may_carry(from, &actor, &command) {
-            tracing::warn!(%from, %actor, "a member carried what it may not");
+            tracing::warn!(%from, %actor, "rejected a command that the sending member is not allowed to forward");
             return Err(WriteError::Refused(Refusal::NotTheLeader));
         }
         let call = Call {

@@ -80,7 +80,7 @@ async fn post<A: Serialize>(
         // Every refusal of the listener comes before the message was acted on.
         let text = String::from_utf8_lossy(answer.body());
         return Err(Unanswered::NotTaken(format!(
-            "member {to} answered {}: {text}",
+            "member {to} returned {}: {text}",
             answer.status()
         )));
     }

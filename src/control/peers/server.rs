@@ -60,13 +60,21 @@ async fn answer(
     let body = match timeout(BODY_TIMEOUT, body).await {
         Ok(Ok(body)) => body.to_bytes(),
         Ok(Err(error)) => return plain(StatusCode::BAD_REQUEST, &error.to_string()),
-        Err(_) => return plain(StatusCode::REQUEST_TIMEOUT, "the message did not arrive"),
+        Err(_) => {
+            return plain(
+                StatusCode::REQUEST_TIMEOUT,
+                "timed out reading the request body",
+            );
+        }
     };
     if path == JOIN {
         return on(&body, |ask| member_service.join(from, ask)).await;
     }
     let PeerIdentity::Member(from) = from else {
-        return plain(StatusCode::FORBIDDEN, "a stranger may only join");
+        return plain(
+            StatusCode::FORBIDDEN,
+            "a peer without a certificate may only send join requests",
+        );
     };
     let from = MemberId(from);
     match path.as_str() {
@@ -87,7 +95,7 @@ async fn answer(
         wire::STEER => on(&body, async |ask| member_service.steer(&ask).await).await,
         _ => plain(
             StatusCode::NOT_FOUND,
-            "this version knows no such peer route",
+            "this daemon version does not support the requested peer route",
         ),
     }
 }
@@ -99,7 +107,10 @@ async fn piece(member_service: &MemberService, body: &[u8]) -> Response<Body> {
         Err(error) => return plain(StatusCode::BAD_REQUEST, &error),
     };
     let Some(piece) = member_service.piece(ask.sha256, ask.offset).await else {
-        return plain(StatusCode::NOT_FOUND, "it has nothing of that release");
+        return plain(
+            StatusCode::NOT_FOUND,
+            "this member does not have the requested release",
+        );
     };
     let mut response = Response::new(full(piece.bytes.into()));
     if let Some(size) = piece.size {
@@ -124,7 +135,7 @@ where
         // It was acted on: the asker must not take this for a refusal, so the answer is one it
         // cannot read.
         Err(error) => {
-            tracing::error!(%error, "an answer to a peer cannot be written");
+            tracing::error!(%error, "failed to encode a response to a peer");
             Response::new(full(Vec::new()))
         }
     }

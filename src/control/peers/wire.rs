@@ -222,9 +222,10 @@ pub struct Admitted {
 }
 
 pub fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, String> {
-    rmp_serde::to_vec_named(value).map_err(|error| format!("a message cannot be written: {error}"))
+    rmp_serde::to_vec_named(value)
+        .map_err(|error| format!("failed to encode a peer message: {error}"))
 }
 
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
-    packed::decode(bytes).map_err(|error| format!("a message cannot be read: {error}"))
+    packed::decode(bytes).map_err(|error| format!("failed to decode a peer message: {error}"))
 }

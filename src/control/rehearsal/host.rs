@@ -217,7 +217,7 @@ impl Stage {
             | Effect::Data(_) => {}
             Effect::Stage { target, .. } => drop(host.files.insert(target.digest)),
             Effect::CheckBackup { digest, .. } if !host.files.contains(digest) => {
-                return Err(lacks("no such backup"));
+                return Err(lacks("the previous binary is missing"));
             }
             Effect::CheckBackup { .. } => {}
             Effect::Drain { .. } => host.drained = true,
@@ -234,11 +234,14 @@ impl Stage {
             Effect::Swap { not_after_ms, .. }
                 if not_after_ms.is_some_and(|limit| now_ms > limit) =>
             {
-                return Err(Failure::new(FailureKind::Lapsed, "too late"));
+                return Err(Failure::new(
+                    FailureKind::Lapsed,
+                    "the deadline for replacing the binary has passed",
+                ));
             }
             Effect::Swap { digest, .. } => match host.aside.take() {
                 Some(aside) if aside == *digest => host.installed = aside,
-                _ => return Err(lacks("nothing lies beside the install path")),
+                _ => return Err(lacks("no binary is staged next to the install path")),
             },
             Effect::Stop { .. } => {
                 host.runs = None;
@@ -278,15 +281,22 @@ impl Stage {
     fn fails(&mut self, name: &NodeName, act: &Effect) -> Option<Failure> {
         use FailureKind::{DiskFull, Lasting, TimedOut};
         let (kind, what) = match (self.wrong, act) {
-            (Wrong::NotFetched, Effect::Stage { .. }) => {
-                (Lasting, "its origin gave another file than was asked for")
-            }
+            (Wrong::NotFetched, Effect::Stage { .. }) => (
+                Lasting,
+                "the downloaded file does not match the expected digest",
+            ),
             (Wrong::NotBackedUp, Effect::BackUp { .. }) => (DiskFull, "the disk is full"),
             (Wrong::NotDrained, Effect::Drain { .. })
-            | (Wrong::NotFlushed, Effect::Flush { .. }) => (Lasting, "the database refused"),
-            (Wrong::NotSwapped, Effect::Swap { .. }) => (Lasting, "its directory is read-only"),
-            (Wrong::NeverStops, Effect::Stop { .. }) => (TimedOut, "it still runs"),
-            (Wrong::NeverStarts, Effect::Start { .. }) => (Lasting, "it ended at once"),
+            | (Wrong::NotFlushed, Effect::Flush { .. }) => {
+                (Lasting, "the database rejected the request")
+            }
+            (Wrong::NotSwapped, Effect::Swap { .. }) => {
+                (Lasting, "the install directory is read-only")
+            }
+            (Wrong::NeverStops, Effect::Stop { .. }) => (TimedOut, "the process is still running"),
+            (Wrong::NeverStarts, Effect::Start { .. }) => {
+                (Lasting, "the process exited immediately")
+            }
             _ => return None,
         };
         let work = self.hosts.get(name)?.machine.ledger.work.as_ref()?;

@@ -103,21 +103,21 @@ impl Wrong {
     /// As it stands behind "if".
     pub const fn told(self) -> &'static str {
         match self {
-            Self::Nothing => "nothing goes wrong",
-            Self::NotFetched => "a host cannot fetch it",
-            Self::NotBackedUp => "no room to keep the old program",
+            Self::Nothing => "nothing fails",
+            Self::NotFetched => "a host cannot fetch the release",
+            Self::NotBackedUp => "no disk space for the old binary",
             Self::NotDrained => "the first node cannot be drained",
-            Self::NotFlushed => "the first node cannot save its data",
-            Self::NotSwapped => "the file cannot be replaced",
-            Self::NeverStops => "the old program does not stop",
-            Self::NeverStarts => "the new program does not start",
+            Self::NotFlushed => "the first node cannot flush its data",
+            Self::NotSwapped => "the binary cannot be replaced",
+            Self::NeverStops => "the old process does not stop",
+            Self::NeverStarts => "the new process does not start",
             Self::NeverHealthy => "the first node is never healthy",
-            Self::NeverRejoins => "no other node sees the first again",
-            Self::DiesLater => "the first node falls ill later",
+            Self::NeverRejoins => "the first node never rejoins its peers",
+            Self::DiesLater => "the first node becomes unhealthy later",
             Self::LastNeverHealthy => "only the last node is never healthy",
-            Self::HostLost => "a host is lost in its restart",
+            Self::HostLost => "a host is lost during its restart",
             Self::LeaderLost => "the leader is lost",
-            Self::QuorumLost => "a majority is cut off for 1 min",
+            Self::QuorumLost => "quorum is lost for 1 min",
         }
     }
 }
@@ -141,7 +141,7 @@ pub fn play(
     }
     let created = stage.submit(Command::CreatePlan(spec))?;
     let Reply::Plan { id: plan, .. } = created else {
-        return Err(internal("a plan was created and has no id"));
+        return Err(internal("creating a plan returned no plan ID"));
     };
     stage.plan = plan;
     let revision = None;
@@ -244,7 +244,7 @@ impl Stage {
             let version = version.cloned().unwrap_or_else(|| digest.short());
             // With a short soak the plan is over before it shows.
             let version = match self.wrong == Wrong::DiesLater && Some(digest) == self.target {
-                true => format!("{version} (ill)"),
+                true => format!("{version} (unhealthy)"),
                 false => version,
             };
             *runs.entry(version).or_default() += 1;

@@ -52,7 +52,7 @@ impl Builder {
             }
             Err(error) => {
                 disk.database.fatal().trip(format_args!(
-                    "no thread could be started for an image: {error}"
+                    "failed to start a thread to build a Raft snapshot: {error}"
                 ));
                 Self { result: None, disk }
             }
@@ -64,7 +64,7 @@ impl RaftSnapshotBuilder<Types> for Builder {
     type SnapshotData = ImageFile;
 
     async fn build_snapshot(&mut self) -> io::Result<Built> {
-        let ended = || io::Error::other("the image was not built");
+        let ended = || io::Error::other("the Raft snapshot builder stopped before it finished");
         let pointer = self
             .result
             .take()
@@ -108,7 +108,7 @@ fn build(disk: &Disk, taken: oneshot::Sender<()>) -> io::Result<Pointer> {
     result.inspect_err(|error| {
         disk.database
             .fatal()
-            .trip(format_args!("building an image failed: {error}"))
+            .trip(format_args!("failed to build a Raft snapshot: {error}"))
     })
 }
 

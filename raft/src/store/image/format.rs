@@ -52,7 +52,9 @@ impl Writer {
             .find(|(_, name)| *name == column)
             .map(|(tag, _)| *tag);
         let tag = tag.ok_or_else(|| {
-            io::Error::other(format!("column {column} does not belong into an image"))
+            io::Error::other(format!(
+                "column family {column} cannot be part of a Raft snapshot"
+            ))
         })?;
         self.put(&[tag])?;
         self.put(&length(key)?.to_le_bytes())?;
@@ -97,16 +99,19 @@ impl Reader {
         let mut file = BufReader::with_capacity(BUFFER, File::open(path)?);
         let magic: [u8; 8] = grant(&mut file)?;
         if &magic != MAGIC {
-            return Err(damaged("it does not begin like an image"));
+            return Err(damaged("invalid magic number"));
         }
         let format = u32::from_le_bytes(grant(&mut file)?);
         if format > FORMAT {
             return Err(damaged(&format!(
-                "it has format {format}, this version reads up to {FORMAT}"
+                "found format {format}, but this version supports up to {FORMAT}"
             )));
         }
         let header_length = u32::from_le_bytes(grant(&mut file)?);
-        let applied = decode("image header", &take_long(&mut file, header_length)?)?;
+        let applied = decode(
+            "Raft snapshot header",
+            &take_long(&mut file, header_length)?,
+        )?;
         Ok(Self {
             file,
             rows: 0,
@@ -123,7 +128,7 @@ impl Reader {
                 Ok(None)
             } else {
                 Err(damaged(&format!(
-                    "{rows} rows promised, {} found",
+                    "expected {rows} rows, found {}",
                     self.rows
                 )))
             };
@@ -132,7 +137,7 @@ impl Reader {
             .iter()
             .find(|(known, _)| *known == tag)
             .map(|(_, name)| *name);
-        let column = column.ok_or_else(|| damaged(&format!("column {tag} is not known")))?;
+        let column = column.ok_or_else(|| damaged(&format!("unknown column tag {tag}")))?;
         let key_length = u32::from_le_bytes(grant(&mut self.file)?);
         let value_length = u32::from_le_bytes(grant(&mut self.file)?);
         let key = take_long(&mut self.file, key_length)?;
@@ -145,7 +150,7 @@ impl Reader {
         if self.file.fill_buf()?.is_empty() {
             return Ok(());
         }
-        Err(damaged("something follows its end"))
+        Err(damaged("unexpected trailing data"))
     }
 }
 
@@ -188,7 +193,7 @@ fn grant<const N: usize>(file: &mut impl Read) -> io::Result<[u8; N]> {
 fn take_long(file: &mut impl Read, length: u32) -> io::Result<Vec<u8>> {
     if length > LENGTH_MAX {
         return Err(damaged(&format!(
-            "a length of {length} bytes is beyond every limit"
+            "a length of {length} bytes exceeds the limit"
         )));
     }
     // Grows with what is there, not with what is promised.
@@ -204,12 +209,12 @@ fn length(bytes: &[u8]) -> io::Result<u32> {
     u32::try_from(bytes.len())
         .ok()
         .filter(|length| *length <= LENGTH_MAX)
-        .ok_or_else(|| io::Error::other("a row is too long for an image"))
+        .ok_or_else(|| io::Error::other("a row is too large for a Raft snapshot"))
 }
 
 fn damaged(what: &str) -> io::Error {
     io::Error::new(
         io::ErrorKind::InvalidData,
-        format!("the image cannot be read: {what}"),
+        format!("failed to read the Raft snapshot: {what}"),
     )
 }

@@ -26,7 +26,7 @@ pub(in crate::store) fn state_rows(
 ) -> io::Result<impl Iterator<Item = StoredRow> + Send + use<>> {
     if !verify(image)? {
         return Err(disk.damaged(format!(
-            "the image {} does not match its checksum",
+            "Raft snapshot {} does not match its checksum",
             image.path.display()
         )));
     }
@@ -75,11 +75,11 @@ pub(in crate::store) fn resume(disk: &Disk) -> io::Result<()> {
     };
     tracing::warn!(
         file = pointer.file,
-        "an image was being installed when this member stopped; it is installed now"
+        "resuming an interrupted Raft snapshot installation"
     );
     if !verify(&pointer.open(&disk.images))? {
         return Err(disk.damaged(format!(
-            "the image {} does not match its checksum",
+            "Raft snapshot {} does not match its checksum",
             pointer.file
         )));
     }

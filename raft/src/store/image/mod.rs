@@ -72,7 +72,7 @@ pub(super) fn sweep(disk: &Disk) -> io::Result<()> {
     {
         tracing::error!(
             file = pointer.file,
-            "the image on disk is damaged or missing; a new one will be built"
+            "the Raft snapshot on disk is corrupt or missing; a new one will be built"
         );
         let mut batch = crate::platform::rocks::WriteBatch::default();
         disk.database

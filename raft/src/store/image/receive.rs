@@ -123,11 +123,11 @@ impl Inbox {
 impl fmt::Display for ReceiveError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Incomplete => f.write_str("the image has not arrived as a whole"),
-            Self::Damaged => {
-                f.write_str("the image's bytes do not match its checksum, or are no image")
-            }
-            Self::Io(error) => write!(f, "the image cannot be written: {error}"),
+            Self::Incomplete => f.write_str("the received Raft snapshot is incomplete"),
+            Self::Damaged => f.write_str(
+                "the received Raft snapshot is malformed or does not match its checksum",
+            ),
+            Self::Io(error) => write!(f, "failed to write the Raft snapshot: {error}"),
         }
     }
 }
