@@ -244,8 +244,8 @@ pub struct PreviewNode {
     pub already_there: bool,
     /// Free disk space for releases on the node's host, in bytes. Null if the host was unreachable.
     pub disk_free_bytes: Option<u64>,
-    /// Size of the release in bytes, as its origin reports it to this host. Null if the origin
-    /// reports no size or `artifact_error` is set.
+    /// Size of the release in bytes, from a host that has it or else from its origin. Null if the
+    /// size is unknown or `artifact_error` is set.
     pub artifact_bytes: Option<u64>,
     /// Why the host cannot fetch or install the release. Null if there is no error or the host was
     /// unreachable.
