@@ -17,7 +17,7 @@ pub fn path(key: &str) -> String {
 #[serde(deny_unknown_fields)]
 pub struct Keep {
     pub value: Base64,
-    /// In which it is true.
+    /// The cache epoch in which the value is valid.
     #[serde(deserialize_with = "epoch")]
     pub epoch: u64,
 }
@@ -25,11 +25,11 @@ pub struct Keep {
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Invalidate {
-    /// Absent: whatever is cached.
+    /// The keys to invalidate. Defaults to all keys.
     #[serde(default)]
     #[schema(value_type = Vec<CacheKey>)]
     pub keys: Vec<String>,
-    /// The first whose values may be served.
+    /// The earliest cache epoch whose values may still be served.
     #[serde(deserialize_with = "epoch")]
     pub epoch: u64,
 }
@@ -37,12 +37,12 @@ pub struct Invalidate {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Cached {
     pub key: String,
-    /// Null: this member keeps none that may be served.
+    /// The cached value. Null if this member has no valid value for the key.
     pub value: Option<Base64>,
-    /// In which the value was true.
+    /// The cache epoch that the value was stored with.
     pub epoch: Option<u64>,
-    /// The first epoch whose values may be served.
+    /// The earliest cache epoch whose values may still be served.
     pub floor: u64,
-    /// Of all that this member was asked for, what it had.
+    /// The fraction of cache reads on this member that were hits.
     pub hit_ratio: f64,
 }

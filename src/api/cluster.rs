@@ -14,11 +14,11 @@ use crate::machine::commands::Settings;
 use crate::machine::image;
 use crate::machine::state::{JournalHead, State};
 
-/// Who leads, who votes, how fresh the quorum is.
+/// The cluster's leader, voters and quorum status.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Cluster {
     pub cluster: String,
-    /// The cluster version that was agreed on.
+    /// The current cluster version.
     pub version: version::Cluster,
     pub incarnation: Option<u64>,
     pub settings: Option<Settings>,
@@ -28,7 +28,8 @@ pub struct Cluster {
     pub voters: Vec<MemberId>,
     pub learners: Vec<MemberId>,
     pub changing: bool,
-    /// While the cluster's CA is being replaced: how far that is, and whom it waits for.
+    /// The progress of a CA rotation and the members it is waiting for. Null if none is in
+    /// progress.
     pub replacing_ca: Option<String>,
     pub asked: Asked,
     pub live_plans: Vec<PlanId>,
@@ -37,12 +38,12 @@ pub struct Cluster {
     pub live_plan: Option<PlanId>,
     pub run_ms: u64,
     pub journal: JournalHead,
-    /// Only where it is asked for: `?digest=true`.
+    /// The digest of the replicated state. Null unless the request has `?digest=true`.
     pub state: Option<StateDigest>,
     pub stale_ms: Option<u64>,
 }
 
-/// The member that answers.
+/// The member that served the request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Asked {
     pub node: NodeName,
@@ -54,7 +55,7 @@ pub struct Asked {
     pub supports: Supported,
 }
 
-/// Equal on members that show the same index.
+/// A digest of the replicated state. Members at the same log index have the same digest.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct StateDigest {
     pub index: u64,
@@ -78,7 +79,7 @@ pub struct Member {
     pub zone: Option<String>,
     pub role: MemberRole,
     pub leads: bool,
-    /// Null: its daemon was not heard.
+    /// The cluster versions that the member supports. Null if its daemon has not reported them.
     pub supports: Option<Supported>,
 }
 
@@ -101,38 +102,40 @@ pub struct Transfer {
 pub struct Replace {
     #[schema(value_type = NodeName)]
     pub old: String,
-    /// A member already: `cluster join` comes first.
+    /// The replacement, which must already have joined the cluster.
     #[schema(value_type = NodeName)]
     pub new: String,
 }
 
-/// What is absent stays as it is.
+/// Changes to the cluster settings. Omitted fields are left unchanged.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Set {
-    /// All origins from which releases may come.
+    /// The complete list of origins from which releases may be fetched.
     pub url_allow: Option<Vec<String>>,
-    /// Where a version lies that is named alone: a URL with `{version}` in it. An empty text: no longer any.
+    /// A URL template containing `{version}`, used for rolls that specify only a version. An empty
+    /// string clears it.
     pub release_source: Option<String>,
     pub max_voters: Option<usize>,
-    /// So many people must approve an update that somebody else made, before it begins.
+    /// The number of approvals that an update needs before it can start. Its author cannot approve
+    /// it.
     pub approvals: Option<usize>,
-    /// After so many identity epochs a snapshot is taken by itself; 0: never.
+    /// The number of identity epochs between automatic state snapshots. 0 disables them.
     pub snapshot_every: Option<u64>,
 }
 
 #[derive(Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ReplaceCa {
-    /// Absent: the cluster makes one.
+    /// The CA to use. If omitted, the cluster generates one.
     pub ca: Option<OwnCa>,
 }
 
-/// A CA that somebody has already. It holds a key: nothing prints it.
+/// An existing CA. Its private key is never printed.
 #[derive(Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct OwnCa {
-    /// PEM, as is the key.
+    /// The CA certificate in PEM format. `key` is also PEM.
     pub certificate: String,
     pub key: String,
 }
@@ -140,14 +143,14 @@ pub struct OwnCa {
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Moved {
-    /// `host:port` of its member listener.
+    /// The new `host:port` of the member's peer listener.
     pub peer: String,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Finalize {
-    /// Absent: the newest that any member supports.
+    /// The target cluster version. Defaults to the newest version that any member supports.
     pub version: Option<version::Cluster>,
 }
 
@@ -225,7 +228,7 @@ impl Member {
     }
 }
 
-/// Nothing is rolled for that long.
+/// A request to block rolls for the duration `ttl`.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Hold {
@@ -236,7 +239,7 @@ pub struct Hold {
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct LetGo {
-    /// Also what others hold up.
+    /// Also release other operators' holds.
     #[serde(default)]
     pub all: bool,
 }
@@ -249,7 +252,7 @@ pub struct Holds {
 
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct Held {
-    /// Each person has one hold, called as the journal calls them.
+    /// The hold's ID, which is its owner's name in the journal. Each operator has at most one hold.
     pub id: String,
     pub by: String,
     pub reason: String,

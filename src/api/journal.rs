@@ -26,17 +26,18 @@ described_as_text!(
     Place,
     "^[0-9]{1,15}\\.[0-9]{1,5}$",
     "1234.0",
-    "A place in the journal: the index in the log, and the number within the entry."
+    "A position in the journal: the Raft log index and the record's ordinal within that entry."
 );
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Journal {
-    /// In the order that was asked for; oldest first where none was.
+    /// The records in the requested order, oldest first by default.
     pub records: Vec<Record>,
-    /// Where to go on; null when nothing is left. A page may be short, or empty, and not the last: one request looks
-    /// at so many records and no more.
+    /// The cursor for the next page, or null on the last page. Each request scans a limited number
+    /// of records, so a short or empty page is not necessarily the last.
     pub next_cursor: Option<Place>,
-    /// The last place that was looked at. Whoever reads oldest first finds what is new behind it.
+    /// The last position that was scanned. When reading oldest first, use it as the cursor to poll
+    /// for new records.
     pub seen: Option<Place>,
 }
 
@@ -49,27 +50,28 @@ pub struct Record {
     pub run_ms: u64,
     pub actor: String,
     pub reason: Option<String>,
-    /// By its name, with its fields.
+    /// The recorded event: its name in `fact`, and its fields.
     #[schema(value_type = Object)]
     pub fact: Told,
     pub family: Option<Family>,
-    /// The same for people; null where it says little.
+    /// A human-readable description of the event. Null for minor events.
     #[serde(default)]
     pub told: Option<String>,
-    /// SHA-256 over the chain of the record before and this record.
+    /// The SHA-256 of the previous record's chain hash and this record.
     pub chain: Digest,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Verified {
-    /// Whose copy was checked.
+    /// The node whose copy of the journal was verified.
     pub node: NodeName,
     pub intact: bool,
-    /// What is wrong with it.
+    /// Why verification failed. Null if the journal is intact.
     pub broken: Option<String>,
-    /// That are kept there.
+    /// The number of records stored on that node.
     pub records: u64,
-    /// Of the newest record, as the log says. The same on every member that is equally far.
+    /// The chain hash of the newest record, according to the Raft log. Members at the same log
+    /// index have the same hash.
     pub chain: Digest,
     pub stale_ms: Option<u64>,
 }
@@ -83,8 +85,8 @@ pub struct Told {
     pub fields: BTreeMap<String, Value>,
 }
 
-/// One of the server-sent events that tell the journal as it is written: `id` is a record's place, `data` the
-/// record. Of a plan's stream the last one is the event `end`, with the plan's status.
+/// A server-sent event that carries a journal record. `id` is the record's position and `data` is
+/// the record. A plan's stream finishes with an `end` event, whose data is the plan's status.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Event {
     pub id: Option<Place>,
@@ -218,7 +220,7 @@ impl FromStr for Place {
         let parts = text.split_once('.');
         let read = parts
             .and_then(|(index, ordinal)| Some(Self(index.parse().ok()?, ordinal.parse().ok()?)));
-        read.ok_or_else(|| "a place in the journal is written as in 1234.0".to_owned())
+        read.ok_or_else(|| "expected a journal position such as 1234.0".to_owned())
     }
 }
 

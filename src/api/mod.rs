@@ -41,15 +41,15 @@ impl<T> Success<T> {
     }
 }
 
-/// A request that says nothing but what its path says.
+/// An empty request body.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Nothing {}
 
-/// What came of an act that has nothing else to show.
+/// The result of a write that returns no other data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Done {
-    /// False: it was so already.
+    /// False if the request changed nothing.
     pub changed: bool,
 }
 

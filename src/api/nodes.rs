@@ -32,7 +32,7 @@ pub struct ShownNode {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct DatabaseLog {
-    /// The oldest first.
+    /// The log lines, oldest first.
     pub lines: Vec<String>,
 }
 
@@ -41,7 +41,7 @@ pub struct Node {
     pub node: NodeName,
     pub member: MemberId,
     pub zone: Option<String>,
-    /// Its zone is among them.
+    /// The node's labels, including `zone`.
     #[serde(default)]
     pub labels: Vec<Label>,
     pub address: String,
@@ -62,19 +62,19 @@ pub struct Node {
     pub in_hand_of: Option<PlanId>,
     pub doing: Option<String>,
     pub drifted: Option<String>,
-    /// It was adopted, and no plan may act on it before it is armed.
+    /// Whether the node is observe-only. Plans cannot act on an adopted node until it is armed.
     pub watched: bool,
-    /// In the host's own words, for people.
+    /// Human-readable details reported by the host.
     pub remarks: Remarks,
 }
 
-/// What every node runs.
+/// The version that each node runs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Versions {
     pub updater_version: String,
-    /// The node that answers.
+    /// The node that served the request.
     pub node: NodeName,
-    /// The database version on the node that answers, as in Aegis's built-in updater.
+    /// The database version on the node that served the request, as in Aegis's built-in updater.
     pub version: Option<String>,
     /// The same as `node`.
     pub node_id: Option<NodeName>,
@@ -92,7 +92,7 @@ pub struct NodeVersion {
     pub member: MemberId,
     pub version: Option<String>,
     pub binary_hash: Option<Digest>,
-    /// Of the daemon beside it; null where its host was not heard.
+    /// The version of the node's daemon. Null if its host has not reported it.
     pub updater_version: Option<String>,
     pub reachable: bool,
     pub age_ms: Option<u64>,
@@ -101,24 +101,25 @@ pub struct NodeVersion {
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Undrain {
-    /// Not now, but after this time: whoever works on the host needs longer than was said.
+    /// Return the node to rotation after this delay instead of immediately. Use this to extend a
+    /// drain.
     #[serde(default)]
     pub after: Option<String>,
 }
 
-/// Labels that are not named stay.
+/// Changes to a node's labels. Other labels are left unchanged.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct LabelNode {
     pub set: Vec<Label>,
-    /// Keys.
+    /// The keys of the labels to remove.
     pub remove: Vec<NodeName>,
 }
 
 #[derive(Debug, Clone, Copy, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ReleaseSlot {
-    /// The operator's word that the host is switched off.
+    /// The operator's confirmation that the host is powered off.
     #[serde(default)]
     pub host_is_off: bool,
 }

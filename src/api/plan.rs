@@ -24,28 +24,30 @@ use crate::plans::version;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Plan {
     pub id: PlanId,
-    /// Null in a plan of kind rollback, as are `binary_url` and `sha256`.
+    /// The release's version. Null for a rollback plan, as are `binary_url` and `sha256`.
     pub version: Option<String>,
-    /// With `?…` for what its query says, which may be a signature.
+    /// The release's URL. Its query string may contain a signature, so it is redacted as `?…`.
     pub binary_url: Option<String>,
     pub sha256: Option<Digest>,
     pub created_at: Option<String>,
     pub status: PlanStatus,
-    /// `nodes` tells more.
+    /// The status of each node. See `nodes` for details.
     pub node_statuses: BTreeMap<NodeName, NodeStatus>,
     pub kind: Kind,
     pub nodes: Vec<PlanNode>,
-    /// As asked; null: every node that is registered when the plan is executed.
+    /// The requested nodes. Null means every node that is registered when the plan is executed.
     pub asked_nodes: Option<BTreeSet<NodeName>>,
     pub strategy: Strategy,
-    /// Also the `ETag`.
+    /// The plan's revision, which is also its `ETag`.
     pub revision: u64,
     pub creator: String,
-    /// Who said yes to it: while it waits, those whose word counts now.
+    /// The plan's approvers. While the plan is pending, only approvals that are still valid are
+    /// listed.
     pub approved_by: Vec<String>,
-    /// Before it can be executed; 0 once it was.
+    /// The number of approvals required to execute the plan. 0 once it has been executed.
     pub approvals_needed: usize,
-    /// Of these, those whose yes nobody else's stands for, since they approve in a scope that it touches.
+    /// The approvers of the affected scopes who have not approved yet. No other approver can
+    /// substitute for them.
     pub approvals_missing: Vec<String>,
     pub executed_at: Option<String>,
     pub ended_at: Option<String>,
@@ -53,31 +55,31 @@ pub struct Plan {
     pub paused_from: Option<Direction>,
     pub quorum_lost: bool,
     pub cancelling: bool,
-    /// Each node's data are copied before its release starts.
+    /// Whether each node's data directory is copied before the new release starts.
     #[serde(default)]
     pub back_up_data: bool,
     /// The losses that the plan accepts. Null if it accepts none and has not started, or runs without data checks.
     pub data_policy: Option<DataPolicy>,
-    /// The losses that an operator accepted when rolling the plan back while it was live.
+    /// The losses that an operator accepted when rolling the plan back while it was active.
     pub rollback_data_policy: Option<DataPolicy>,
-    /// Null: there is none.
+    /// Whether the plan has passed its point of no return. Null if the plan is reversible.
     pub point_of_no_return: Option<NoReturn>,
-    /// The identity epoch in which it must begin.
+    /// The identity epoch in which the plan must start.
     pub epoch_fence: Option<u64>,
-    /// Taken before its first node.
+    /// The state snapshot taken before the first node is updated.
     pub snapshot: Option<SnapshotId>,
     pub rollback_in_ms: Option<u64>,
     pub turned_for: Option<Class>,
-    /// Of a drain: until its node returns by itself.
+    /// For a drain, the time until the node automatically returns to rotation.
     pub returns_in_ms: Option<u64>,
     pub detail: Option<String>,
     pub cost: Cost,
-    /// From its execution to its end.
+    /// The time from the plan's execution to its end.
     pub took_ms: Option<u64>,
     /// The plan's nodes by the version that their hosts last reported.
     pub versions: BTreeMap<String, Vec<NodeName>>,
     pub mixed: bool,
-    /// Commands that make sense now, as a person types them.
+    /// Suggested next commands, without the `aegis-updates` prefix.
     pub next: Vec<String>,
 }
 
@@ -112,7 +114,7 @@ pub enum PlanStatus {
     Cancelled,
 }
 
-/// Of a node on its way to the new release the step, else what became of it.
+/// A node's current step while it is being updated, and otherwise its state or outcome in the plan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub enum NodeStatus {
     Pending,
@@ -143,7 +145,8 @@ pub enum Direction {
     Rollback,
 }
 
-/// The first restart with an irreversible release.
+/// Whether a plan has reached its point of no return: the first restart with an irreversible
+/// release.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum NoReturn {

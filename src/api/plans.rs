@@ -23,50 +23,54 @@ use crate::plans::origins::archive_at;
 use crate::plans::spec::{Kind, Release};
 use crate::plans::strategy::Strategy;
 
-/// The first seed's names.
+/// A request to create a plan. Field names are compatible with Aegis's built-in updater.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CreatePlan {
-    /// A rollback is asked for by its own route.
+    /// The kind of plan. To create a rollback, use `POST /plans/{id}/rollback` instead.
     #[serde(default = "update")]
     pub kind: Kind,
-    /// Of an update, which needs one.
+    /// The version to roll. Required for an update.
     #[schema(value_type = Option<Version>)]
     pub version: Option<String>,
-    /// Absent: as this version was last uploaded or rolled, else from the cluster's `release_source`.
+    /// The release's URL. Defaults to the latest upload or roll of this version, and then to the
+    /// cluster's `release_source`.
     #[schema(value_type = Option<Url>)]
     pub binary_url: Option<String>,
-    /// Absent: what the `SHA256SUMS` beside the file says.
+    /// The release's SHA-256 digest. Defaults to its entry in the `SHA256SUMS` file next to it.
     #[schema(value_type = Option<Digest>)]
     pub sha256: Option<String>,
-    /// Of the archive in which the program lies, where `sha256` is that of the program.
+    /// The digest of the archive that contains the binary, if `sha256` is the digest of the binary
+    /// itself.
     #[schema(value_type = Option<Digest>)]
     pub archive_sha256: Option<String>,
-    /// It changes the form of the database's data: each node's are copied before, and go back with the program. A signed
-    /// release says so itself.
+    /// Copy each node's data directory before the update, and restore the copy on rollback. Use
+    /// this if the release changes the data format. A signed release declares this in its metadata.
     #[serde(default)]
     pub back_up_data: bool,
-    /// It changes the data for good: without a copy of them, nothing goes back once a node has started it.
+    /// The release changes the data irreversibly. Without a data-directory copy, the plan cannot be
+    /// rolled back once a node has started the release.
     #[serde(default)]
     pub irreversible: bool,
-    /// Absent: every node that is registered when the plan is executed.
+    /// The nodes to act on. Defaults to every node that is registered when the plan is executed.
     #[schema(value_type = Option<Vec<NodeName>>)]
     pub nodes: Option<Vec<String>>,
-    /// In the place of `nodes`: those of this scope.
+    /// Select the nodes of this scope instead of `nodes`.
     pub scope: Option<NodeName>,
-    /// Of those, or of all, only the nodes that have each of these labels now.
+    /// Restrict the selection to nodes that currently have all of these labels.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub labels: Vec<Label>,
-    /// Of a drain: for how long at most, as in `2h`.
+    /// The maximum duration of a drain, such as `2h`.
     #[schema(value_type = Option<Lifetime>)]
     pub ttl: Option<String>,
-    /// What is left out has its default. Checked apart, so that each malformed value has its own code.
+    /// The update strategy. Omitted fields use their defaults, and each kind of invalid value has
+    /// its own error code.
     #[schema(value_type = Option<Strategy>)]
     pub strategy: Option<Value>,
     /// Data models in which a loss does not stop the plan, such as `vault`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub accept_loss: Vec<String>,
-    /// Do not try the binary on a copy of the data first.
+    /// Skip the rehearsal of the binary on a copy of the data.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub skip_rehearsal: bool,
     /// End the plan after the rehearsal. It is then `Cancelled`, or `Failed` if data would be lost.
@@ -83,9 +87,10 @@ const fn update() -> Kind {
 pub struct Execute {
     #[schema(value_type = PlanId)]
     pub plan_id: String,
-    /// The previewed or shown revision; refused when the plan was changed since.
+    /// The expected plan revision. The request fails if the plan has changed since.
     pub revision: Option<u64>,
-    /// Of a preview; refused when the nodes, or what they run, have changed since.
+    /// The `basis` from a preview. The request fails if the nodes, or the binaries they run, have
+    /// changed since.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub basis: Option<Digest>,
 }
@@ -96,59 +101,62 @@ pub struct Resume {
     pub direction: Option<Direction>,
 }
 
-/// What is not given stays as it is.
+/// Changes to a plan. Omitted fields are left unchanged.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct EditPlan {
     #[schema(value_type = Option<Deadlines>)]
     pub deadlines: Option<Value>,
-    /// Another place of the same file. Hosts that still fetch it begin anew there.
+    /// Another URL for the same file. Hosts that are still downloading it start again from this
+    /// URL.
     #[schema(value_type = Option<Url>)]
     pub binary_url: Option<String>,
-    /// Of another file, until the plan is executed. Whoever says so is its maker from then on.
+    /// The digest of a different file. Allowed only before the plan is executed. The caller becomes
+    /// the plan's author.
     #[schema(value_type = Option<Digest>)]
     pub sha256: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Revisions {
-    /// It also grows when the plan is steered.
+    /// The current revision. Control actions such as pause and resume also increment it.
     pub revision: u64,
-    /// The newest ten, oldest first; the journal has all.
+    /// The last ten edits, oldest first. The journal records all edits.
     pub edits: Vec<Edit>,
     pub stale_ms: Option<u64>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Edit {
-    /// That the plan had afterwards.
+    /// The plan's revision after the edit.
     pub revision: u64,
     pub by: String,
     pub reason: Option<String>,
     pub at: Option<String>,
-    /// As in `verify 2m → 10m`.
+    /// The changes, such as `verify 2m → 10m`.
     pub changes: Vec<String>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Approve {
-    /// Of the plan as it was looked at.
+    /// The plan revision that the approver reviewed.
     pub revision: u64,
-    /// Over the text that `aegis-updates plan approve` signs, by the key of the token that sends it.
+    /// The signature of the `statement` from `GET /plans/{id}/approvals`, made with the key of the
+    /// caller's token.
     pub signature: Base64,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RollBack {
-    /// Of a final plan; absent: all its nodes.
+    /// The nodes to roll back, for a plan that has ended. Defaults to all of its nodes.
     #[schema(value_type = Option<Vec<NodeName>>)]
     pub nodes: Option<Vec<String>>,
     /// Data models in which a loss does not stop the plan, such as `vault`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub accept_loss: Vec<String>,
-    /// Do not try the binary on a copy of the data first.
+    /// Skip the rehearsal of the binary on a copy of the data.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub skip_rehearsal: bool,
 }
@@ -160,7 +168,8 @@ pub struct ShownPlan {
     pub stale_ms: Option<u64>,
 }
 
-/// The write is committed. Of the plan nothing but its id is told when it cannot be shown at this moment.
+/// The result of a committed write to a plan. If the plan cannot be read back, `plan` contains only
+/// its `id`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PlanWritten {
     #[schema(value_type = Object)]
@@ -176,7 +185,7 @@ pub enum Written {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Plans {
-    /// Newest first.
+    /// The plans, newest first.
     pub plans: Vec<Plan>,
     pub next_cursor: Option<PlanId>,
     pub stale_ms: Option<u64>,
@@ -193,7 +202,8 @@ pub struct Explanation {
     pub plan: PlanId,
     pub status: PlanStatus,
     pub detail: Option<String>,
-    /// Of a live plan, with whatever else in the cluster needs a person; empty when nothing is waited for.
+    /// What an active plan is waiting for, and anything else in the cluster that needs an operator.
+    /// Empty if there is nothing to wait for.
     pub waits: Vec<ExplainedWait>,
     pub stale_ms: Option<u64>,
 }
@@ -235,18 +245,18 @@ impl Deref for ExplainedWait {
     }
 }
 
-/// What executing a plan would meet now.
+/// What would happen if the plan were executed now.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Preview {
-    /// In the order in which they would be taken.
+    /// The groups of nodes, in the order in which they would be updated.
     pub waves: Vec<Vec<PreviewNode>>,
     pub handoff_to: Option<NodeName>,
     pub min_available: usize,
-    /// About how long all of it takes.
+    /// The estimated duration of the plan.
     pub takes_ms: u64,
-    /// What a person should know of single nodes before.
+    /// Warnings about individual nodes to review before executing the plan.
     pub cautions: Vec<String>,
-    /// Of the release. To create just what was previewed, send both along.
+    /// The release's digest. To create exactly the previewed plan, send it with `archive_sha256`.
     pub sha256: Option<Digest>,
     pub archive_sha256: Option<Digest>,
     pub blocked: Vec<BlockedGate>,
@@ -255,7 +265,8 @@ pub struct Preview {
     #[schema(deprecated, required = true)]
     pub red: Vec<BlockedGate>,
     pub ready: bool,
-    /// What it rests on; `execute` takes it. Absent until each of its nodes has reported what it runs.
+    /// A digest of the state that the preview is based on, for `POST /execute`. Null until every
+    /// selected node has reported what it runs.
     pub basis: Option<Digest>,
     pub refused: Option<Problem>,
 }
@@ -317,24 +328,25 @@ impl Preview {
     }
 }
 
-/// A plan played against the cluster as it is, once for each thing that may go wrong.
+/// The results of simulating a plan against the current cluster state, with one run per failure
+/// scenario.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Simulated {
     pub played: Vec<Played>,
-    /// What a scope says about going back, where that counts before the plan's strategy.
+    /// A warning if a scope's rollback setting overrides the plan's strategy.
     #[serde(default)]
     pub caution: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Played {
-    /// As in `a host is lost in its restart`.
+    /// A description of the simulated scenario, such as the loss of a host during its restart.
     pub when: String,
-    /// How the plan ends; `Paused`: it waits for a person.
+    /// The plan's final status. `Paused` means that it needs an operator.
     pub status: PlanStatus,
-    /// So many nodes run this version then.
+    /// The number of nodes on each version at the end of the run.
     pub runs: BTreeMap<String, usize>,
-    /// So many nodes were out of the balancer at once.
+    /// The maximum number of nodes that were out of rotation at once.
     pub away_most: u32,
     pub took_ms: u64,
     pub detail: Option<String>,

@@ -11,9 +11,11 @@ use crate::plans::window::Window;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ActivationPolicy {
-    /// In which the newest signed release is rolled by itself. Null: only when somebody asks for it.
+    /// The update window in which the newest signed release is rolled automatically. Null disables
+    /// automatic rolls.
     pub window: Option<Window>,
-    /// Also releases that are for clusters of these cohorts only.
+    /// The cohorts that this cluster belongs to. Releases restricted to them are also rolled
+    /// automatically.
     #[serde(default)]
     #[schema(value_type = Vec<String>)]
     pub cohorts: BTreeSet<String>,
@@ -22,11 +24,13 @@ pub struct ActivationPolicy {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ShownPolicy {
     pub activation: ActivationPolicy,
-    /// Only what it has signed is run; null: none is trusted.
+    /// The URL of the trusted repository, whose signature a release needs. Null if no repository is
+    /// trusted.
     pub repository: Option<String>,
-    /// So many others must say yes to an update; a scope may ask for more.
+    /// The number of approvals that an update needs from people other than its author. A scope may
+    /// require more.
     pub approvals: usize,
-    /// Where releases may lie.
+    /// The origins from which releases may be fetched.
     pub url_allow: Vec<String>,
     pub stale_ms: Option<u64>,
 }
@@ -34,7 +38,7 @@ pub struct ShownPolicy {
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Evaluate {
-    /// Of a signed release.
+    /// The version of a signed release.
     #[schema(value_type = Version)]
     pub version: String,
 }

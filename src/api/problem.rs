@@ -10,14 +10,14 @@ use utoipa::ToSchema;
 pub struct Problem {
     /// Always false.
     pub success: bool,
-    /// One sentence.
+    /// A human-readable description of the error.
     pub error: String,
-    /// Stable, snake_case.
+    /// A stable error code in snake_case.
     #[schema(pattern = "^[a-z0-9_]+$")]
     pub code: String,
     #[schema(value_type = Object)]
     pub details: Value,
-    /// What to do.
+    /// A suggestion for resolving the error.
     pub remedy: String,
 }
 

@@ -11,13 +11,13 @@ use crate::base::ids::SnapshotId;
 pub struct Records {
     pub cluster: String,
     pub at: Option<String>,
-    /// The newest snapshot, if it was taken of just these records.
+    /// The newest state snapshot, if it matches this cluster state exactly.
     pub snapshot: Option<SnapshotId>,
     pub epoch: u64,
     pub rows: Vec<Row>,
 }
 
-/// As the members keep it; a later program reads it as well.
+/// One row of the cluster state in its stored format, which later releases can also read.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Row {
@@ -28,7 +28,7 @@ pub struct Row {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Restore {
-    /// Whose records they were.
+    /// The ID of the cluster that the backup was taken from.
     pub cluster: String,
     #[serde(deserialize_with = "super::snapshots::epoch")]
     pub epoch: u64,

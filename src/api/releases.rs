@@ -16,32 +16,33 @@ use crate::policy::Decision;
 use crate::releases::provenance::Provenance;
 use crate::releases::quarantine;
 
-/// A program that a member took.
+/// A binary that was uploaded to a member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Artifact {
-    /// For plans: the member from which every node takes it.
+    /// The URL to use in a plan. It identifies the member from which the nodes fetch the binary.
     #[schema(value_type = Url)]
     pub binary_url: String,
-    /// Of the program, also where it was sent in an archive.
+    /// The digest of the binary itself, even if it was uploaded in an archive.
     pub sha256: Digest,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Releases {
-    /// Of the trusted release repository; null where there is none.
+    /// The URL of the trusted release repository. Null if no repository is trusted.
     pub url: Option<String>,
     pub product: Option<String>,
-    /// In which the newest release is rolled by itself; null: never.
+    /// The update window in which the newest release is rolled automatically. Null if automatic
+    /// rolls are disabled.
     pub window: Option<Window>,
-    /// Releases for these are rolled by themselves, too.
+    /// The cohorts whose releases are also rolled automatically.
     pub cohorts: BTreeSet<String>,
-    /// The newest first.
+    /// The signed releases, newest first.
     pub releases: Vec<Release>,
-    /// Whoever publishes renews the metadata before.
+    /// When the repository's metadata expires. The publisher must renew it before then.
     pub expires_at: Option<String>,
-    /// Why the repository was not reached; null where this is what it says now.
+    /// Why the repository was unreachable. Null if this response reflects its current contents.
     pub unreachable: Option<String>,
-    /// Sent to a member to be rolled later, the newest first.
+    /// The releases uploaded to a member for a later roll, newest first.
     #[serde(default)]
     pub uploads: Vec<Upload>,
 }
@@ -66,36 +67,39 @@ pub struct Release {
     pub version: String,
     pub platform: String,
     pub sha256: Digest,
-    /// Of the file in the repository: the program, or an archive in which it lies.
+    /// The digest of the file in the repository, which is the binary or an archive that contains
+    /// it.
     pub file_sha256: Digest,
     pub size_bytes: u64,
     pub notes: Option<String>,
-    /// Only clusters of this cohort roll it by themselves.
+    /// If set, only clusters in this cohort roll the release automatically.
     pub cohort: Option<String>,
-    /// No cluster rolls it by itself before.
+    /// The earliest time at which a cluster rolls the release automatically.
     pub not_before: Option<String>,
-    /// Why it is not rolled: revoked, or for other hosts.
+    /// Why this cluster cannot roll the release, for example because it was revoked or is for
+    /// another platform.
     pub not_for_us: Option<String>,
     pub runs_on: Vec<NodeName>,
     pub provenance: Option<Provenance>,
-    /// Whose certificates count for the host that answers.
+    /// The builders whose certificates are accepted by the host that served the request.
     pub builders: BTreeSet<String>,
-    /// The oldest version in whose place it can be put.
+    /// The oldest version that can be updated directly to this release.
     pub upgrades_from: Option<String>,
-    /// It changes the form of the data, which are copied before.
+    /// Whether the release changes the data format, so that each data directory is copied first.
     pub back_up_data: bool,
-    /// It must never run beside an older version.
+    /// Whether the release must never run alongside an older version.
     pub hard_fork: bool,
-    /// It changes the data for good: without a copy of them, nothing goes back once a node has started it.
+    /// Whether the release changes the data irreversibly. Without a data-directory copy, it cannot
+    /// be rolled back once a node has started it.
     pub irreversible: bool,
     pub activation: Activation,
 }
 
-/// Whether the cluster would roll a release by itself now.
+/// Whether the cluster would roll a release automatically now.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Activation {
     pub decision: ActivationDecision,
-    /// All of them; none where it is allowed.
+    /// Every reason for the decision. Empty if the roll is allowed.
     pub reasons: Vec<ActivationReason>,
 }
 
@@ -103,14 +107,14 @@ pub struct Activation {
 #[serde(rename_all = "snake_case")]
 pub enum ActivationDecision {
     Allow,
-    /// Every reason may pass by itself.
+    /// The roll is blocked only by conditions that can clear without an operator.
     Defer,
     Deny,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ActivationReason {
-    /// Stable, snake_case.
+    /// A stable reason code in snake_case.
     pub code: String,
     pub detail: String,
 }
@@ -133,7 +137,7 @@ impl From<Decision> for Activation {
     }
 }
 
-/// Releases that no plan brings to a node.
+/// The quarantined releases, which cannot be rolled.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Quarantine {
     pub releases: Vec<Quarantined>,
@@ -144,7 +148,7 @@ pub struct Quarantined {
     pub version: String,
     pub sha256: Digest,
     pub since: Option<String>,
-    /// It failed, was revoked, or somebody put it here.
+    /// Why the release is quarantined: it failed, it was revoked, or an operator quarantined it.
     pub why: String,
 }
 

@@ -20,11 +20,12 @@ use crate::scopes::{self, RollbackPreference};
 pub struct KeepScope {
     #[schema(value_type = Vec<NodeName>)]
     pub nodes: BTreeSet<NodeName>,
-    /// Ids of tokens with a key. Each must approve what is rolled there, and nobody else can.
+    /// The IDs of the approvers' tokens, each of which needs a key. All of them must approve an
+    /// update in this scope, and no other token can.
     #[serde(default)]
     #[schema(value_type = Vec<String>)]
     pub approvers: BTreeSet<String>,
-    /// Absent: as each plan says.
+    /// The scope's rollback setting. If omitted, each plan's strategy applies.
     #[serde(default)]
     pub rollback: Option<RollbackPreference>,
 }
@@ -43,9 +44,10 @@ pub struct ShownScope {
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Partitions {
-    /// The scope's update that was executed last; null where there is none.
+    /// The scope's most recently executed update. Null if there is none.
     pub plan: Option<PlanId>,
-    /// When a host was cut off during it, and when it was heard again; the newest first.
+    /// The journal records of hosts becoming unreachable or reachable again during that update,
+    /// newest first.
     pub records: Vec<Record>,
 }
 
@@ -55,36 +57,37 @@ pub struct Scope {
     pub kind: ScopeKind,
     pub nodes: BTreeSet<NodeName>,
     pub approvers: BTreeSet<String>,
-    /// Null: as each plan says.
+    /// The scope's rollback setting. Null if each plan's strategy applies.
     pub rollback: Option<RollbackPreference>,
-    /// The versions that run there.
+    /// The versions that the scope's nodes run.
     pub versions: BTreeSet<String>,
     pub residency: Residency,
     pub transition: Transition,
-    /// The newest update of these nodes.
+    /// The latest update of the scope's nodes.
     pub plan: Option<PlanId>,
-    /// The updates of any of these nodes that are not executed yet.
+    /// The pending updates that include any of the scope's nodes.
     #[serde(default)]
     pub waiting: Vec<PlanId>,
-    /// The one that was executed last.
+    /// The most recently executed update.
     pub begun: Option<PlanId>,
-    /// Why `plan` failed, goes back or went back.
+    /// Why `plan` failed, is rolling back or was rolled back.
     pub failure: Option<Class>,
-    /// That update is a hard fork: what runs it must not meet what runs an older release.
+    /// Whether `plan` is a hard fork, so that updated nodes must not communicate with nodes on an
+    /// older release.
     pub partition_required: bool,
 }
 
-/// Follows from who approves there.
+/// The kind of scope, derived from its approvers and nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ScopeKind {
-    /// One node, under the cluster's own rule.
+    /// A single node that uses the cluster's approval rule.
     Node,
-    /// A group, zone or tenant, under the cluster's own rule.
+    /// A group, zone or tenant that uses the cluster's approval rule.
     Context,
-    /// The nodes of one owner, who approves.
+    /// Nodes with a single owner, who must approve updates.
     Authority,
-    /// Several participants, each of whom approves.
+    /// Nodes with several participants, all of whom must approve updates.
     ManagedQuorum,
 }
 
@@ -139,11 +142,11 @@ impl Scope {
         let name = &self.name;
         match self.waiting[..] {
             [only] => Ok(only),
-            [] => Err(format!("no update waits in {name}")),
+            [] => Err(format!("scope {name} has no pending update")),
             _ => {
                 let several: Vec<String> = self.waiting.iter().map(PlanId::to_string).collect();
                 Err(format!(
-                    "{} wait in {name}, say which: `aegis-updates plan approve PLAN --key FILE`",
+                    "scope {name} has several pending updates ({}); choose one with `aegis-updates plan approve PLAN --key FILE`",
                     few(&several)
                 ))
             }
@@ -151,7 +154,7 @@ impl Scope {
     }
 
     pub fn newest_begun(&self) -> Result<PlanId, String> {
-        let none = || format!("no update has begun on the nodes of {} yet", self.name);
+        let none = || format!("no update has started on the nodes of scope {}", self.name);
         self.begun.ok_or_else(none)
     }
 
@@ -167,7 +170,7 @@ impl Scope {
             return Ok(());
         }
         Err(format!(
-            "the newest update of {} is {id}, which is also for {}\n  to take all of it back: `aegis-updates rollback {id}`",
+            "the latest update of scope {} is {id}, which also includes {}\n  to roll back the whole plan, run `aegis-updates rollback {id}`",
             self.name,
             few(&others)
         ))

@@ -15,12 +15,13 @@ use crate::snapshots::{self, Status};
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ProposeSnapshot {
-    /// Which ends with it; absent: the next.
+    /// The snapshot epoch that this snapshot closes. Defaults to the next one.
     #[serde(default, deserialize_with = "maybe_epoch")]
     pub epoch: Option<u64>,
-    /// What the records must be, as `records` said; absent: whatever they are.
+    /// The expected digest of the cluster state, from `records` in `GET /snapshots`. If omitted,
+    /// any state is accepted.
     pub digest: Option<Digest>,
-    /// Every node's database makes a backup of its own first.
+    /// Take a database backup on every node first.
     #[serde(default)]
     pub databases: bool,
 }
@@ -40,14 +41,14 @@ pub(crate) fn maybe_epoch<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Snapshots {
-    /// The newest first.
+    /// The state snapshots, newest first.
     pub snapshots: Vec<Snapshot>,
-    /// That ended with the newest that was taken.
+    /// The snapshot epoch that the newest committed snapshot closed.
     pub last_epoch: u64,
     pub pending: usize,
-    /// Nobody changes a record at this moment.
+    /// Whether writes to the cluster state are blocked by a snapshot in progress.
     pub fenced: bool,
-    /// Digest of the records as this answer knows them.
+    /// The digest of the cluster state at the time of this response.
     pub records: Option<Digest>,
     pub stale_ms: Option<u64>,
 }
@@ -65,20 +66,23 @@ pub struct Snapshot {
     pub proposer: String,
     pub proposed_at: Option<String>,
     pub ended_at: Option<String>,
-    /// Of the records; null until a majority has found the same.
+    /// The digest of the cluster state. Null until a majority of the members report the same
+    /// digest.
     pub digest: Option<Digest>,
-    /// Of the journal up to there: with it every earlier record is proven.
+    /// The journal's chain hash at the snapshot, which verifies every earlier record.
     pub chain: Option<Digest>,
-    /// The log's entry at which the members looked.
+    /// The Raft log index at which the members computed the digest.
     pub index: Option<u64>,
-    /// Members that hold these records.
+    /// The members whose cluster state matches the snapshot.
     pub members: Vec<NodeName>,
-    /// Members that hold others.
+    /// The members whose cluster state differs from the snapshot.
     pub differ: Vec<NodeName>,
-    /// Nodes whose members have not said anything yet. They do when they are back, unless their daemon ended
-    /// between looking and saying: the next snapshot compares those.
+    /// The nodes that have not reported yet. A node reports when it is reachable again, unless its
+    /// daemon stopped between computing the digest and reporting it. In that case the next snapshot
+    /// checks it.
     pub missing: Vec<NodeName>,
-    /// What each database that was asked calls its backup; null: it has made none yet.
+    /// The name of each requested database backup, by node. Null if the backup has not been taken
+    /// yet.
     #[serde(default)]
     pub backups: BTreeMap<NodeName, Option<String>>,
     pub detail: Option<String>,
@@ -86,7 +90,7 @@ pub struct Snapshot {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub enum SnapshotStatus {
-    /// For the end of a plan, or of the snapshot before it.
+    /// Waiting for a plan or the previous snapshot to end.
     Waiting,
     Fenced,
     Committed,

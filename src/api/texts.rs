@@ -18,29 +18,29 @@ described_as_text!(
     Lifetime,
     "^([1-9]|[1-9][0-9]|[12][0-9][0-9]|3[0-5][0-9])(s|m|min|h|d)$",
     "90d",
-    "How long a token is good: up to 366 days."
+    "The lifetime of a token (up to 366 days), a hold (up to 30 days) or a drain (up to 7 days)."
 );
 described_as_text!(
     Version,
     "^[0-9]{1,5}\\.[0-9]{1,5}\\.[0-9]{1,5}$",
     "1.2.3",
-    "A semantic version; labels behind it are understood too."
+    "A semantic version. Pre-release and build suffixes are also accepted."
 );
 described_as_text!(
     Url,
     "^(https?|file)://[a-z0-9.-]{1,60}(/[a-zA-Z0-9._-]{1,60}){1,8}$",
     "https://releases.example.com/aegis-1.2.3",
-    "An http or https URL without user or password, or a file's."
+    "An http, https or file URL without a username or password."
 );
 described_as_text!(
     CacheKey,
     "^[a-zA-Z0-9][ -~]{0,254}$",
     "shop/price list",
-    "Under which a value is cached: up to 255 printable ASCII characters, the first a letter or a digit."
+    "A cache key: up to 255 printable ASCII characters, starting with a letter or digit."
 );
 described_as_text!(
     Holder,
     "^.+$",
     "anna@db1",
-    "Whose hold it is: the `id` that `GET /holds` gives."
+    "The owner of a hold, as returned in `id` by `GET /holds`."
 );

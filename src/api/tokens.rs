@@ -15,18 +15,18 @@ use crate::base::ids::NodeName;
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CreateToken {
-    /// A name of the maker's choice; a random one where it is absent.
+    /// The token's ID. Defaults to a random ID.
     #[schema(value_type = Option<NodeName>)]
     pub id: Option<String>,
     #[schema(value_type = Role)]
     pub role: String,
     #[schema(value_type = Option<Lifetime>)]
     pub ttl: Option<String>,
-    /// Its holder's public key as X.509 writes it, Ed25519 or ECDSA on P-256; approvals are signed with it.
+    /// The holder's Ed25519 or ECDSA P-256 public key in X.509 format, used to verify approvals.
     pub key: Option<Base64>,
 }
 
-/// For how long a new secret is good.
+/// The lifetime of a new secret.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Lasting {
@@ -38,7 +38,7 @@ pub struct Lasting {
 pub struct TokenMade {
     #[schema(value_type = NodeName)]
     pub id: String,
-    /// Shown this once; null where the request was one that was answered before.
+    /// The token's secret, which is returned only once. Null if the request repeats an earlier one.
     pub secret: Option<String>,
     pub replayed: bool,
     pub expires_at: Option<String>,
@@ -58,7 +58,7 @@ pub struct Token {
     pub expires_at: Option<String>,
     pub revoked: bool,
     pub valid: bool,
-    /// It has a key to sign approvals with.
+    /// Whether the token has a public key for approvals.
     pub signs: bool,
 }
 

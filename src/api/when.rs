@@ -21,7 +21,7 @@ described_as_text!(
     Moment,
     "^([0-9]{1,5}(s|m|min|h|d)|20[0-9]{2}-(0[1-9]|1[0-2])-(0[1-9]|1[0-9]|2[0-8])T([01][0-9]|2[0-3]):[0-5][0-9])$",
     "2026-12-19T03:00",
-    "So long ago, as in 2h; or a time, in UTC unless it names its offset."
+    "A duration before now, such as 2h, or a timestamp. Timestamps without an offset are UTC."
 );
 
 impl Moment {
@@ -50,7 +50,7 @@ impl FromStr for Moment {
         wall_ms(&format!("{text}{rest}"))
             .map(Self::At)
             .ok_or_else(|| {
-                "write how long ago, as in 2h, or a time in UTC, as in 2026-12-19T03:00".to_owned()
+                "expected a duration before now, such as 2h, or a UTC timestamp, such as 2026-12-19T03:00".to_owned()
             })
     }
 }

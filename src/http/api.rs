@@ -66,7 +66,7 @@ impl Api {
         let mut limiter = self.limiter.lock().unwrap_or_else(PoisonError::into_inner);
         limiter.take(&name, now_ms).map_err(|wait_ms| {
             Kind::RateLimited
-                .problem("more requests than one principal may send")
+                .problem("rate limit exceeded for this caller")
                 .retry_after(wait_ms.div_ceil(1_000).max(1))
         })
     }

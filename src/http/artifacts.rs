@@ -25,11 +25,11 @@ use crate::plans::origins::{in_archive, taken_by};
 use crate::plans::spec::Release;
 
 routes! {
-    PUT "/artifacts/{sha256}" Operator "Send a program, or an archive with it, to be rolled from here" keep, query(UPLOAD);
-    GET "/artifacts/{sha256}" Operator "A program that this member has, or one range of its bytes; also HEAD" send, query(&[]);
+    PUT "/artifacts/{sha256}" Operator "Upload a binary, or an archive that contains one, to this member" keep, query(UPLOAD);
+    GET "/artifacts/{sha256}" Operator "Download a binary, or one byte range of it, from this member (also supports HEAD)" send, query(&[]);
 }
 
-/// Its bytes.
+/// The raw bytes of the file.
 #[derive(ToSchema)]
 #[schema(value_type = String, format = Binary)]
 #[allow(dead_code)]
@@ -45,8 +45,8 @@ impl RequestBody for Upload {
     /// Goes on while it arrives.
     async fn read(_: &mut Call, body: Body) -> Result<Self, Problem> {
         let size = body.size_hint().exact().ok_or_else(|| {
-            let problem = Kind::MalformedBody.problem("nothing says how long the file is");
-            problem.help("send it with a Content-Length")
+            let problem = Kind::MalformedBody.problem("the upload has no content length");
+            problem.help("set the Content-Length header")
         })?;
         let bytes = body.into_data_stream();
         let bytes = bytes.map(|chunk| chunk.map_err(|error| error.to_string()));
@@ -86,7 +86,7 @@ async fn keep(call: Call, upload: Upload) -> Result<Artifact, Problem> {
 
 fn digest(call: &Call) -> Result<Digest, Problem> {
     let text = call.param("sha256");
-    let malformed = |_| format!("`{}` is not a SHA-256", clipped(text));
+    let malformed = |_| format!("`{}` is not a valid SHA-256 digest", clipped(text));
     let digest = text.parse().map_err(malformed);
     digest.map_err(|what| Kind::MalformedSha256.problem(what))
 }
@@ -133,12 +133,17 @@ async fn send(call: Call) -> Result<Sent, Problem> {
     let end = call.api.core.artifact(sha256, BEHIND_ALL).await;
     let size = end.and_then(|end| end.size).ok_or_else(|| {
         let node = call.api.core.identity().node;
-        Kind::NoArtifact.problem(format!("{node} has no program {}", sha256.short()))
+        Kind::NoArtifact.problem(format!(
+            "{node} has no binary with digest {}",
+            sha256.short()
+        ))
     })?;
     let asked = call.headers.get(header::RANGE);
     let part = asked.and_then(|asked| range(asked.to_str().ok()?, size));
     if part.as_ref().is_some_and(Range::is_empty) {
-        return Err(Kind::BeyondTheEnd.problem(format!("the file has {size} bytes")));
+        return Err(Kind::BeyondTheEnd.problem(format!(
+            "the requested range is outside the file, which has {size} bytes"
+        )));
     }
     let pieces = stream::try_unfold(part.clone().unwrap_or(0..size), move |left| {
         let api = Arc::clone(&call.api);
@@ -148,7 +153,9 @@ async fn send(call: Call) -> Result<Sent, Problem> {
             }
             let piece = api.core.artifact(sha256, left.start).await;
             let piece = piece.filter(|piece| !piece.bytes.is_empty());
-            let mut bytes = piece.ok_or("it was removed meanwhile")?.bytes;
+            let mut bytes = piece
+                .ok_or("the binary was removed during the download")?
+                .bytes;
             bytes.truncate(usize::try_from(left.end - left.start).unwrap_or(usize::MAX));
             let next = left.start + bytes.len() as u64;
             Ok::<_, &str>(Some((bytes, next..left.end)))

@@ -35,13 +35,13 @@ pub fn principal(
         (Some(secret), ..) => secret.hash(),
         (None, Some(cookie), _) => {
             let token = api.sessions.token(&cookie, own_wall_ms);
-            token.ok_or_else(|| unauthorized("this session has ended"))?
+            token.ok_or_else(|| unauthorized("the session has expired or was signed out"))?
         }
         (None, None, Entrance::ControlSocket { person }) => {
             return Ok(Principal::Host { member, person });
         }
         (None, None, Entrance::Network) => {
-            return Err(unauthorized("there is no token in the request"));
+            return Err(unauthorized("the request has no token"));
         }
     };
     // The log's clock stands while nothing is appended, and the host's own may have been set back.
@@ -56,7 +56,8 @@ pub fn bearer(headers: &HeaderMap) -> Result<Option<Secret>, Problem> {
     };
     let text = given.to_str().ok();
     let secret = text.and_then(|text| text.strip_prefix("Bearer "));
-    let secret = secret.ok_or_else(|| unauthorized("the token cannot be read"))?;
+    let secret = secret
+        .ok_or_else(|| unauthorized("the Authorization header is not a valid bearer token"))?;
     Ok(Some(Secret::from(secret.trim())))
 }
 
@@ -78,7 +79,7 @@ fn holder(hash: &Digest, state: &State, now_wall_ms: u64) -> Result<Principal, P
     });
     match found {
         Some(token) if !token.is_valid_at(now_wall_ms) => {
-            Err(unauthorized("the token is expired or revoked"))
+            Err(unauthorized("the token has expired or was revoked"))
         }
         Some(Token {
             id,
@@ -89,9 +90,7 @@ fn holder(hash: &Digest, state: &State, now_wall_ms: u64) -> Result<Principal, P
             role: *role,
         }),
         // A join token opens the member listener's door and no other.
-        Some(_) | None => Err(unauthorized(
-            "the token is unknown, or has got a new secret",
-        )),
+        Some(_) | None => Err(unauthorized("the token is unknown or was rotated")),
     }
 }
 

@@ -25,16 +25,16 @@ use crate::plans::strategy::Strategy;
 type Begun = New<201, PlanWritten>;
 
 routes! {
-    POST "/nodes/{node}/drain" Operator "Take a node out of the balancer, to work on its host" drain;
-    POST "/plans/{id}/continue" Operator "Roll an update that has ended to the nodes that are left; execute the answer if it is Pending" go_on;
-    POST "/plans/{id}/supersede" Operator "Cancel it for another release; execute the answer if it is Pending" supersede;
-    POST "/scopes/{scope}/cutovers" Operator "Roll a release to a scope's nodes; execute the answer if it is Pending" cut_over;
+    POST "/nodes/{node}/drain" Operator "Drain a node for host maintenance" drain;
+    POST "/plans/{id}/continue" Operator "Continue an ended update on the remaining nodes (execute the new plan if it is Pending)" go_on;
+    POST "/plans/{id}/supersede" Operator "Replace a plan with a roll of another release (execute the new plan if it is Pending)" supersede;
+    POST "/scopes/{scope}/cutovers" Operator "Roll a release to a scope's nodes (execute the new plan if it is Pending)" cut_over;
 }
 
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 struct Drain {
-    /// The node returns by itself after that, as in `2h`.
+    /// How long until the node automatically returns to rotation, such as `2h`.
     #[schema(value_type = Lifetime)]
     ttl: String,
     #[schema(value_type = Option<Strategy>)]
@@ -55,7 +55,7 @@ async fn go_on(call: Call) -> Result<Begun, Problem> {
     let (id, state) = (call.plan()?, call.read().await?.state);
     let plan = state.plan(id)?;
     if !(plan.is_update() && plan.status.is_final()) {
-        let help = "only an update that has ended is continued; a paused plan is resumed";
+        let help = "only an update that has ended can be continued; to resume a paused plan, run `aegis-updates plan resume PLAN`";
         return Err(wrong_status(plan, "continue").help(help));
     }
     begin(&call, CreatePlan::again(Plan::of(plan, &state)), None).await
@@ -78,7 +78,7 @@ async fn supersede(call: Call, body: CreatePlan) -> Result<Begun, Problem> {
 
 async fn cut_over(call: Call, body: CreatePlan) -> Result<Begun, Problem> {
     if body.nodes.is_some() || body.scope.is_some() {
-        let what = "the path says which nodes are meant: leave out `nodes` and `scope`";
+        let what = "`nodes` and `scope` are not allowed here, because the path selects the nodes";
         return Err(Kind::MalformedBody.problem(what));
     }
     let scope = Some(node_name(call.param("scope"))?);
@@ -110,7 +110,7 @@ async fn check(call: &Call, asked: &Asked, instead: Option<PlanId>) -> Result<()
     let mut nodes = preview.waves.iter().flatten();
     let unfetched = nodes.find_map(|node| Some((&node.node, node.artifact_error.as_ref()?)));
     unfetched.map_or(Ok(()), |(node, why)| {
-        Err(Kind::ArtifactRefused.problem(format!("{node} cannot get it: {why}")))
+        Err(Kind::ArtifactRefused.problem(format!("{node} cannot fetch the release: {why}")))
     })
 }
 

@@ -26,8 +26,7 @@ pub async fn release(
     call: &Call,
     body: &CreatePlan,
 ) -> Result<(Release, Option<Metadata>), Problem> {
-    let missing =
-        || Kind::MalformedBody.problem("`version` says which release is rolled; it is missing");
+    let missing = || Kind::MalformedBody.problem("`version` is required for an update");
     let version = release_version(body.version.as_deref().ok_or_else(missing)?)?;
     let given = body.sha256.as_deref().map(sha256).transpose()?;
     let archive = body.archive_sha256.as_deref().map(sha256).transpose()?;
@@ -115,17 +114,19 @@ async fn signed(
 
 fn not_signed(read: &Read, version: &Version, url: &str, is_reached: bool) -> Problem {
     let newest = read.releases.first().map(|listed| &listed.manifest.version);
-    let newest = newest.map_or_else(String::new, |newest| format!("; its newest is {newest}"));
+    let newest = newest.map_or_else(String::new, |newest| {
+        format!("; the newest release is {newest}")
+    });
     let refused = |what| Kind::ReleaseRefused.problem(what);
     match read.find(version) {
-        Some(_) => refused(format!("this file is not the {version} that was signed")),
+        Some(_) => refused(format!("the file's digest does not match signed release {version}")),
         None if is_reached => refused(format!(
-            "{url} has signed no such release {version}{newest}"
+            "the repository at {url} has no signed release {version}{newest}"
         )),
         None => refused(format!(
-            "this cluster knows no release {version} of {url}, which it does not reach now{newest}"
+            "the repository at {url} is unreachable, and its stored metadata has no release {version}{newest}"
         ))
-        .help("bring a new copy: `aegis-updates release archive import COPY`"),
+        .help("import a newer copy of the repository with `aegis-updates release archive import COPY`"),
     }
 }
 
@@ -152,8 +153,9 @@ async fn unsigned(
             at_url(call, state, version, url, given).await
         }
         None => {
-            let what =
-                format!("{version} was neither uploaded to this cluster nor rolled in it yet");
+            let what = format!(
+                "no source is known for release {version}: it has not been uploaded to or rolled in this cluster"
+            );
             Err(Kind::UnknownRelease.problem(what))
         }
     }
@@ -194,7 +196,7 @@ async fn at_url(
     if is_called_one(&url) && archive_at(&url).is_none_or(|archive| archive == sha256) {
         let program = call.api.core.program_in(url.clone(), sha256).await;
         let program = program.map_err(|why| Kind::ArtifactRefused.problem(why))?;
-        let under_way = || Kind::BeingFetched.problem("the archive is still being fetched");
+        let under_way = || Kind::BeingFetched.problem("the archive is still being downloaded");
         let program = program.ok_or_else(under_way)?;
         if program != sha256 {
             url = in_archive(&url, &sha256);
@@ -212,8 +214,9 @@ pub fn release_version(text: &str) -> Result<Version, Problem> {
 }
 
 pub fn sha256(text: &str) -> Result<Digest, Problem> {
-    Digest::pasted(text)
-        .map_err(|_| Kind::MalformedSha256.problem(format!("`{}` is not a SHA-256", clipped(text))))
+    Digest::pasted(text).map_err(|_| {
+        Kind::MalformedSha256.problem(format!("`{}` is not a valid SHA-256 digest", clipped(text)))
+    })
 }
 
 pub fn url(text: &str) -> Result<String, Problem> {
@@ -224,14 +227,14 @@ pub fn url(text: &str) -> Result<String, Problem> {
     if text.len() > URL_LENGTH_MAX {
         return Err(refused("is too long"));
     }
-    let parsed = url::Url::parse(text).map_err(|_| refused("is not a URL"))?;
+    let parsed = url::Url::parse(text).map_err(|_| refused("is not a valid URL"))?;
     match parsed.scheme() {
         _ if !parsed.username().is_empty() || parsed.password().is_some() => {
-            Err(refused("carries a user or password"))
+            Err(refused("must not contain a username or password"))
         }
         // Whether an origin is allowed is the core's to say; a file's is this host's own.
         "http" | "https" if parsed.has_host() => Ok(text.to_owned()),
         "file" | "upload" => Ok(text.to_owned()),
-        _ => Err(refused("is neither http, https nor file")),
+        _ => Err(refused("must use the http, https or file scheme")),
     }
 }

@@ -10,9 +10,9 @@ use crate::base::limits::CACHE_KEY_LENGTH_MAX;
 use crate::machine::commands::InvalidateCache;
 
 routes! {
-    GET "/cache/{key}" Viewer "What this member keeps under a key, if it may still be served" get;
-    PUT "/cache/{key}" Operator "Have this member keep a value" put;
-    POST "/cache/invalidations" Operator "Have no member serve what is from before an epoch" invalidate;
+    GET "/cache/{key}" Viewer "Read a value from this member's cache, unless it was invalidated" get;
+    PUT "/cache/{key}" Operator "Store a value in this member's cache" put;
+    POST "/cache/invalidations" Operator "Invalidate values older than a cache epoch on every member" invalidate;
 }
 
 /// Never by this member's own state alone: cut off from the others, it does not hear that a value was changed.
@@ -57,7 +57,7 @@ fn key(text: &str) -> Result<String, Problem> {
     match begins && text.len() <= CACHE_KEY_LENGTH_MAX && text.bytes().all(is_printable) {
         true => Ok(text.to_owned()),
         false => Err(Kind::MalformedParameter
-            .problem(format!("`{}` is not a key", clipped(text)))
-            .help("a key has up to 255 printable ASCII characters, the first a letter or a digit")),
+            .problem(format!("`{}` is not a valid cache key", clipped(text)))
+            .help("use up to 255 printable ASCII characters, starting with a letter or digit")),
     }
 }

@@ -134,7 +134,7 @@ impl Call {
                 && key.bytes().all(|byte| byte.is_ascii_graphic())
         };
         let key = given.to_str().ok().filter(usable).ok_or_else(|| {
-            Kind::MalformedIdempotencyKey.problem("the Idempotency-Key cannot be used")
+            Kind::MalformedIdempotencyKey.problem("invalid Idempotency-Key header")
         })?;
         let query = self.uri.query().unwrap_or_default();
         let mut request = format!("{} {}?{query}\n", self.method, self.uri.path()).into_bytes();
@@ -152,7 +152,8 @@ impl Call {
             return Ok(None);
         };
         let text = given.to_str().unwrap_or_default().trim_matches('"');
-        let refused = |_| Kind::MalformedRevision.problem("If-Match is not a revision");
+        let refused =
+            |_| Kind::MalformedRevision.problem("the If-Match header is not a valid plan revision");
         text.parse().map(Some).map_err(refused)
     }
 }
@@ -162,7 +163,7 @@ pub fn reason(headers: &HeaderMap) -> Result<Option<String>, Problem> {
     let Some(given) = headers.get("x-reason") else {
         return Ok(None);
     };
-    let refused = |_| Kind::MalformedReason.problem("X-Reason is not UTF-8");
+    let refused = |_| Kind::MalformedReason.problem("the X-Reason header is not valid UTF-8");
     let text = std::str::from_utf8(given.as_bytes()).map_err(refused)?;
     // Not left to the log alone: a repeated request is answered without another look at its reason.
     if text.chars().count() > REASON_LENGTH_MAX {
@@ -180,14 +181,14 @@ impl Query {
             if !route.query.iter().any(|(known, _)| *known == name) {
                 let known: Vec<_> = route.query.iter().map(|(known, _)| *known).collect();
                 let may = match known.is_empty() {
-                    true => "leave it out; this route takes none".to_owned(),
-                    false => format!("this route takes {}", known.join(", ")),
+                    true => "remove it; this route accepts no query parameters".to_owned(),
+                    false => format!("this route accepts: {}", known.join(", ")),
                 };
-                let what = format!("there is no parameter `{name}` here");
+                let what = format!("unknown query parameter `{name}`");
                 return Err(Kind::UnknownParameter.problem(what).help(may));
             }
             if found.insert(name.to_string(), value.into_owned()).is_some() {
-                let what = format!("the parameter `{name}` is given twice");
+                let what = format!("duplicate query parameter `{name}`");
                 return Err(Kind::DuplicateParameter.problem(what));
             }
         }
@@ -206,9 +207,9 @@ impl Query {
         let Some(text) = self.text(name) else {
             return Ok(None);
         };
-        text.parse().map(Some).map_err(|error| {
-            kind.problem(format!("the parameter `{name}` cannot be read: {error}"))
-        })
+        text.parse()
+            .map(Some)
+            .map_err(|error| kind.problem(format!("invalid query parameter `{name}`: {error}")))
     }
 
     pub fn consistency(&self) -> Result<Consistency, Problem> {
@@ -217,8 +218,8 @@ impl Query {
         };
         Consistency::from_str(text, false).map_err(|_| {
             Kind::MalformedParameter
-                .problem(format!("there is no consistency `{}`", clipped(text)))
-                .help("use linearizable or local")
+                .problem(format!("unknown consistency level `{}`", clipped(text)))
+                .help("use `linearizable` or `local`")
         })
     }
 
@@ -228,8 +229,8 @@ impl Query {
         match asked.unwrap_or(100) {
             limit @ 1..=1_000 => Ok(limit),
             other => Err(Kind::MalformedParameter
-                .problem(format!("a page cannot have {other} entries"))
-                .help("ask for 1 to 1000")),
+                .problem(format!("limit {other} is out of range"))
+                .help("use a limit from 1 to 1000")),
         }
     }
 }
@@ -240,31 +241,36 @@ pub fn plan_id(text: &str) -> Result<PlanId, Problem> {
     if text.split('-').map(str::len).eq([8, 4, 4, 4, 12]) && text.split('-').all(is_hex) {
         let mut unknown =
             Problem::from(crate::machine::refusal::Refusal::UnknownPlan { plan: PlanId(0) });
-        unknown.body.error = format!("there is no plan {text}");
+        unknown.body.error = format!("plan {text} not found");
         return Err(unknown);
     }
     text.parse().map_err(|_| {
-        Kind::MalformedPlanId.problem(format!("`{}` is not a plan's id", clipped(text)))
+        Kind::MalformedPlanId.problem(format!("`{}` is not a valid plan ID", clipped(text)))
     })
 }
 
 pub fn node_name(text: &str) -> Result<NodeName, Problem> {
     text.parse().map_err(|_| {
-        Kind::MalformedName.problem(format!("`{}` is not a node's name", clipped(text)))
+        Kind::MalformedName.problem(format!("`{}` is not a valid name", clipped(text)))
     })
 }
 
 /// An empty list goes on to the core, which refuses it.
 pub fn named_nodes(names: &[String]) -> Result<BTreeSet<NodeName>, Problem> {
     if names.len() > NODES_MAX {
-        let what = format!("{} names are more than a cluster has nodes", names.len());
+        let what = format!(
+            "the request lists {} nodes, more than a cluster can have",
+            names.len()
+        );
         return Err(Kind::TooManyNames.problem(what));
     }
     let mut set = BTreeSet::new();
     for text in names {
         let name = node_name(text)?;
         if !set.insert(name) {
-            return Err(Kind::DuplicateNodes.problem(format!("node {text} is named twice")));
+            return Err(
+                Kind::DuplicateNodes.problem(format!("node {text} is listed more than once"))
+            );
         }
     }
     Ok(set)
@@ -280,8 +286,10 @@ pub fn within(time: Millis, longest: Millis) -> Result<Millis, Problem> {
     if time.0 > 0 && time <= longest {
         return Ok(time);
     }
-    let problem = Kind::MalformedDuration.problem(format!("{time} is not between 0 and {longest}"));
-    Err(problem.help(format!("give up to {longest}")))
+    let problem = Kind::MalformedDuration.problem(format!(
+        "duration {time} is out of range: it must be greater than 0 and at most {longest}"
+    ));
+    Err(problem.help(format!("use a duration of up to {longest}")))
 }
 
 pub fn malformed_body(error: &serde_json::Error) -> Problem {
@@ -289,7 +297,7 @@ pub fn malformed_body(error: &serde_json::Error) -> Problem {
     if text.starts_with("unknown field") {
         return Kind::UnknownField.problem(text);
     }
-    Kind::MalformedBody.problem(format!("the body cannot be read: {text}"))
+    Kind::MalformedBody.problem(format!("invalid request body: {text}"))
 }
 
 /// What a client sent, short enough to be sent back.

@@ -18,12 +18,12 @@ use crate::machine::commands::{ChangeSettings, RaiseVersion};
 use crate::machine::refusal::Refusal;
 
 routes! {
-    GET "/summary" Viewer "The cluster at one look: a verdict, each node, what is waited for" summary;
-    GET "/cluster" Viewer "Who leads, who votes, how fresh the quorum is" show, query(CLUSTER);
-    POST "/cluster/leader" Admin "Hand leadership over" transfer;
-    POST "/cluster/settings" Admin "Change what all members agree on" set;
-    POST "/cluster/ca" Admin "Replace the cluster's certificate authority" replace_ca;
-    POST "/cluster/finalize" Admin "Raise the cluster version for good" finalize;
+    GET "/summary" Viewer "Get the cluster's overall status, each node's state and any current waits" summary;
+    GET "/cluster" Viewer "Get the cluster's leader, voters and quorum status" show, query(CLUSTER);
+    POST "/cluster/leader" Admin "Transfer leadership to another member" transfer;
+    POST "/cluster/settings" Admin "Change cluster-wide settings" set;
+    POST "/cluster/ca" Admin "Rotate the cluster's certificate authority" replace_ca;
+    POST "/cluster/finalize" Admin "Raise the cluster version permanently" finalize;
 }
 
 async fn show(call: Call) -> Result<Cluster, Problem> {
@@ -108,7 +108,7 @@ async fn replace_ca(call: Call, body: ReplaceCa) -> Result<Done, Problem> {
     let in_the_clear =
         !matches!(actor, Principal::Host { .. }) && core.identity().insecure_plaintext;
     if body.ca.is_some() && in_the_clear {
-        let why = "its key came in plaintext: ask on a member's own host, or over TLS".to_owned();
+        let why = "the CA's private key was sent in plaintext; use TLS or the control socket on a member's host".to_owned();
         return Err(Refusal::CaNotReplaced { why }.into());
     }
     let given = body.ca.map(|own| (own.certificate, own.key));

@@ -41,7 +41,8 @@ pub async fn asked(call: &Call, body: CreatePlan) -> Result<Asked, Problem> {
             (None, None)
         }
         plans::Kind::Rollback => {
-            let what = "a plan is taken back with POST /plans/{id}/rollback";
+            let what =
+                "a rollback cannot be created with this route; use POST /plans/{id}/rollback";
             return Err(Kind::MalformedBody.problem(what));
         }
     };
@@ -50,7 +51,7 @@ pub async fn asked(call: &Call, body: CreatePlan) -> Result<Asked, Problem> {
     data.rehearse_only = body.rehearse_only;
     if body.rehearse_only && (body.skip_rehearsal || drain.is_some()) {
         return Err(Kind::MalformedBody
-            .problem("`rehearse_only` needs an update or a restart without `skip_rehearsal`"));
+            .problem("`rehearse_only` requires an update or a restart, and cannot be combined with `skip_rehearsal`"));
     }
     let nodes = chosen(call, &body).await?;
     let mut strategy = match body.strategy {
@@ -58,7 +59,7 @@ pub async fn asked(call: &Call, body: CreatePlan) -> Result<Asked, Problem> {
         None => Strategy::default(),
     };
     if release.is_none() && strategy.hard_fork {
-        let what = "this plan brings nothing that must not meet the old: leave out `hard_fork`";
+        let what = "`hard_fork` is only valid for an update";
         return Err(Kind::MalformedBody.problem(what));
     }
     strategy.hard_fork |= release.as_ref().is_some_and(|release| release.hard_fork);
@@ -98,12 +99,12 @@ fn drain(body: &CreatePlan) -> Result<Option<Millis>, Problem> {
     match (body.kind, body.ttl.as_deref()) {
         (plans::Kind::Drain, Some(ttl)) => {
             if body.nodes.as_ref().is_none_or(|nodes| nodes.len() != 1) {
-                return malformed("one node is drained at a time: name it in `nodes`");
+                return malformed("a drain requires exactly one node in `nodes`");
             }
             within(duration(ttl)?, LONGEST_DRAIN).map(Some)
         }
-        (plans::Kind::Drain, None) => malformed("`ttl` says for how long the node is drained"),
-        (_, Some(_)) => malformed("only a drain has a `ttl`"),
+        (plans::Kind::Drain, None) => malformed("`ttl` is required for a drain"),
+        (_, Some(_)) => malformed("`ttl` is only valid for a drain"),
         (_, None) => Ok(None),
     }
 }
@@ -113,7 +114,7 @@ fn brings_nothing(body: &CreatePlan) -> Result<(), Problem> {
     let names_one = body.version.is_some() || body.binary_url.is_some() || body.sha256.is_some();
     match names_one || body.back_up_data || body.irreversible {
         true => {
-            let what = "this plan brings no release: leave out what is said of one";
+            let what = "`version`, `binary_url`, `sha256`, `back_up_data` and `irreversible` are only valid for an update";
             Err(Kind::MalformedBody.problem(what))
         }
         false => Ok(()),
@@ -142,7 +143,7 @@ async fn chosen(call: &Call, body: &CreatePlan) -> Result<Option<BTreeSet<NodeNa
         let among = if is_all {
             ""
         } else {
-            " among those that were named"
+            " among the selected nodes"
         };
         let labels = format!("{}{among}", few(&labels));
         return Err(Refusal::NoneLabelled { labels }.into());

@@ -18,8 +18,8 @@ use crate::plans::plan::Plan;
 use crate::plans::spec::{self, Release, Spec};
 
 routes! {
-    PATCH "/plans/{id}" Operator "Correct its times, or where its release comes from" edit, revised();
-    GET "/plans/{id}/revisions" Viewer "What was edited since it was made" revisions;
+    PATCH "/plans/{id}" Operator "Edit a plan's timeouts or release source" edit, revised();
+    GET "/plans/{id}/revisions" Viewer "List a plan's edits" revisions;
 }
 
 async fn edit(call: Call, body: api::EditPlan) -> Result<PlanWritten, Problem> {
@@ -94,8 +94,12 @@ async fn other_file(
         ..was.clone()
     };
     if is != as_planned {
-        let what = "this file is signed to be rolled in another way than the plan's";
-        let help = format!("cancel the plan, and `aegis-updates roll {}`", is.version);
+        let what =
+            "the signed metadata of this file requires different roll options than the plan has";
+        let help = format!(
+            "cancel the plan, then run `aegis-updates roll {}`",
+            is.version
+        );
         return Err(Kind::ReleaseRefused.problem(what).help(help));
     }
     if let Some(metadata) = metadata {
@@ -121,8 +125,10 @@ async fn check_reached(call: &Call, plan: &Plan, release: &Release) -> Result<()
     let errors: Option<Vec<String>> = looked.map(|node| node.artifact_error).collect();
     match errors.as_deref() {
         Some([why, ..]) => Err(Kind::ArtifactRefused
-            .problem(format!("no host can get it there: {why}"))
-            .help("correct the URL; the plan is as it was")),
+            .problem(format!(
+                "no host can fetch the release from the new URL: {why}"
+            ))
+            .help("correct the URL and retry; the plan was not changed")),
         _ => Ok(()),
     }
 }

@@ -17,23 +17,24 @@ use crate::machine::commands;
 use crate::machine::state::State;
 
 routes! {
-    GET "/epochs" Viewer "The current epochs" list, query(READ);
-    POST "/epochs/identity" Admin "End the epoch of who is who" advance;
-    POST "/admins/replacements" Viewer "Put an administrator in another's place, as the approvers signed it" replace;
+    GET "/epochs" Viewer "Get the current identity and snapshot epochs" list, query(READ);
+    POST "/epochs/identity" Admin "Advance the identity epoch" advance;
+    POST "/admins/replacements" Viewer "Replace an administrator, authorized by the approvers' signatures" replace;
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Epochs {
     pub cluster: String,
-    /// Of who is who. What is begun in one and has not ended with it, does not count.
+    /// The current identity epoch. An operation that is tied to an epoch becomes invalid if the
+    /// epoch ends first.
     pub identity: u64,
-    /// That ended with the newest snapshot.
+    /// The snapshot epoch that the newest state snapshot closed.
     pub snapshot: u64,
-    /// The ids of their tokens.
+    /// The token IDs of the administrators.
     pub administrators: Vec<String>,
-    /// How many were replaced by the word of the approvers.
+    /// The number of administrator replacements that the approvers have authorized.
     pub replaced: u64,
-    /// Of those, the ones that wait for their epoch.
+    /// The authorized replacements that are waiting for their identity epoch.
     #[serde(default)]
     pub replacements: Vec<Replacement>,
     pub stale_ms: Option<u64>,
@@ -42,7 +43,7 @@ pub struct Epochs {
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Advance {
-    /// The one that is to end.
+    /// The identity epoch to end.
     #[serde(deserialize_with = "crate::api::snapshots::epoch")]
     pub from: u64,
 }
@@ -50,12 +51,14 @@ pub struct Advance {
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ReplaceAdmin {
-    /// Ids of their tokens.
+    /// The token ID of the administrator to replace. `new` is the token ID of the replacement.
     pub old: String,
     pub new: String,
-    /// Of most approvers. `aegis-updates admin sign` makes them.
+    /// Signatures from a majority of the approvers, created with `aegis-updates admin sign OLD
+    /// --with NEW --key FILE`.
     pub signatures: Vec<Base64>,
-    /// The identity epoch from which on it holds, as they signed it; absent: at once.
+    /// The identity epoch in which the replacement takes effect, as signed by the approvers.
+    /// Defaults to immediately.
     #[serde(default, deserialize_with = "crate::api::snapshots::maybe_epoch")]
     pub at_epoch: Option<u64>,
 }

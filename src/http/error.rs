@@ -116,12 +116,12 @@ impl From<Unavailable> for Problem {
     fn from(unavailable: Unavailable) -> Self {
         let remedy = match unavailable {
             Unavailable::QuorumLost => {
-                "bring a majority of the members back; `?consistency=local` reads this member meanwhile"
+                "restore a majority of the members; until then, read this member's state with `--consistency local` (`?consistency=local` in the API)"
             }
             Unavailable::NoLeader => {
-                "try again in a second, after the election. Are most members lost for good: `cluster recover` on one that is left"
+                "retry in a second, after the leader election; if a majority of the members is permanently lost, stop the daemon on a surviving host and run `aegis-updates cluster recover` there"
             }
-            Unavailable::ShuttingDown => "ask another member",
+            Unavailable::ShuttingDown => "send the request to another member",
         };
         let (code, what) = (unavailable_code(unavailable), unavailable.to_string());
         Self::new(StatusCode::SERVICE_UNAVAILABLE, code, what, remedy).retry_after(1)
@@ -162,7 +162,7 @@ impl From<WriteError> for Problem {
                 StatusCode::SERVICE_UNAVAILABLE,
                 OUTCOME_UNKNOWN,
                 error.to_string(),
-                "retry with the same Idempotency-Key; it takes effect once at most",
+                "retry with the same Idempotency-Key within 24 hours; the request takes effect at most once",
             )
             .retry_after(1),
         }

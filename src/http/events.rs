@@ -37,9 +37,9 @@ const PAGE: usize = 256;
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
 
 routes! {
-    GET "/plans/{id}/events" Viewer "What happens to a plan, as it happens" follow, query(&[]);
-    GET "/journal/events" Viewer "What is recorded, as it happens" follow_journal, query(&[FAMILY]);
-    GET "/cache/events" Viewer "Which cached values are not served any more, as somebody says so" follow_cache, query(&[]);
+    GET "/plans/{id}/events" Viewer "Stream a plan's events" follow, query(&[]);
+    GET "/journal/events" Viewer "Stream new journal records" follow_journal, query(&[FAMILY]);
+    GET "/cache/events" Viewer "Stream cache invalidations" follow_cache, query(&[]);
 }
 
 struct Events(Follower);
@@ -95,7 +95,9 @@ fn events(
     let permit = Arc::clone(&call.api.watchers).try_acquire_owned();
     let permit = permit.map_err(|_| {
         Kind::TooManyWatchers
-            .problem(format!("{WATCHERS_MAX} clients follow already"))
+            .problem(format!(
+                "this member has reached its limit of {WATCHERS_MAX} event streams"
+            ))
             .retry_after(5)
     })?;
     Ok(Events(Follower {
@@ -155,7 +157,7 @@ impl Follower {
                     Ok(Err(_)) => return None,
                     Err(_) => {
                         self.said = Instant::now();
-                        return Some(Bytes::from_static(b": still here\n\n"));
+                        return Some(Bytes::from_static(b": keep-alive\n\n"));
                     }
                 }
             }

@@ -21,8 +21,8 @@ const PAGE: usize = 1_000;
 const LINES: &str = "application/x-ndjson";
 
 routes! {
-    GET "/journal/export" Viewer "Every record, oldest first, one in a line" export;
-    GET "/journal/verify" Viewer "Whether this member's journal is as it was recorded" verify;
+    GET "/journal/export" Viewer "Export the journal as one record per line, oldest first" export;
+    GET "/journal/verify" Viewer "Verify the hash chain of this member's journal" verify;
 }
 
 struct Lines(Body);
@@ -134,12 +134,14 @@ impl Chain {
         let first = self.first.as_ref().filter(|_| !self.has_beginning);
         if let Some(place) = first.map(|first| place(first)).or(self.first_break) {
             return Some(format!(
-                "record {place} was changed, or one before it is missing"
+                "record {place} was modified, or an earlier record is missing"
             ));
         }
         let none = JournalHead::default().chain;
         let end = self.last.as_ref().map_or(none, |last| last.chain);
-        (end != head.chain).then(|| "it does not end as the log says".to_owned())
+        (end != head.chain).then(|| {
+            "the journal does not end with the chain hash recorded in the Raft log".to_owned()
+        })
     }
 }
 

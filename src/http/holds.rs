@@ -15,10 +15,10 @@ use crate::machine::held;
 const LONGEST: Millis = Millis::seconds(30 * 24 * 3_600);
 
 routes! {
-    GET "/holds" Viewer "Who has nothing rolled, why, and until when" list;
-    POST "/holds" Operator "Have nothing rolled for a while" hold;
-    POST "/holds/release" Operator "Let releases be rolled again" release;
-    DELETE "/holds/{hold}" Operator "End one person's hold, and leave the others" release_one;
+    GET "/holds" Viewer "List active holds with their owner, reason and expiry" list;
+    POST "/holds" Operator "Place a hold that blocks rolls for a limited time" hold;
+    POST "/holds/release" Operator "Release the caller's hold, or all holds" release;
+    DELETE "/holds/{hold}" Operator "Release one operator's hold" release_one;
 }
 
 async fn list(call: Call) -> Result<Holds, Problem> {

@@ -26,14 +26,15 @@ use crate::machine::commands;
 const LOOKED_AT_MAX: usize = 2_000;
 
 routes! {
-    GET "/journal" Viewer "The journal" list, query(JOURNAL);
-    POST "/journal/prune" Admin "Forget what an export has of the journal" prune;
+    GET "/journal" Viewer "List journal records" list, query(JOURNAL);
+    POST "/journal/prune" Admin "Prune journal records that have been exported" prune;
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PruneJournal {
-    /// Of a record in the export: the one with which a snapshot ended. Records up to it go.
+    /// The chain hash of the exported record at which a state snapshot ended. Records up to that
+    /// one are deleted.
     pub chain: Digest,
 }
 
@@ -84,7 +85,7 @@ pub fn family(call: &Call) -> Result<Option<Family>, Problem> {
     let read = |text| {
         Family::from_str(text, false).map_err(|_| {
             Kind::MalformedParameter
-                .problem(format!("there is no family `{}`", clipped(text)))
+                .problem(format!("unknown event family `{}`", clipped(text)))
                 .help(format!("use one of {:?}", Family::value_variants()))
         })
     };
@@ -94,8 +95,8 @@ pub fn family(call: &Call) -> Result<Option<Family>, Problem> {
 fn order(text: &str) -> Result<Order, Problem> {
     Order::from_str(text, false).map_err(|_| {
         Kind::MalformedParameter
-            .problem(format!("there is no order `{}`", clipped(text)))
-            .help("use oldest or newest")
+            .problem(format!("unknown order `{}`", clipped(text)))
+            .help("use `oldest` or `newest`")
     })
 }
 

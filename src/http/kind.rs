@@ -41,87 +41,87 @@ macro_rules! kinds {
 kinds! {
     // The way in.
     UnknownRoute NOT_FOUND "unknown_route"
-        "correct the path; all routes are below /api/v1/updates",
+        "check the path; `GET /openapi.json` lists the API's routes",
     MethodNotAllowed METHOD_NOT_ALLOWED "method_not_allowed"
-        "use a method that the Allow header names",
+        "use a method listed in the Allow header",
     MalformedPath BAD_REQUEST "malformed_path"
-        "correct the path",
+        "percent-encode the path as UTF-8",
     BodyTooLarge PAYLOAD_TOO_LARGE "body_too_large"
-        "send less",
+        "send a smaller request body",
     BodyTooSlow REQUEST_TIMEOUT "body_too_slow"
-        "send it again",
+        "retry the request",
     // Who asks, and how often.
     Unauthorized UNAUTHORIZED "unauthorized"
-        "send `Authorization: Bearer …` with a token from `aegis-updates token create`; the command line takes it from --token-file or AEGIS_UPDATES_TOKEN",
+        "pass a token with `--token-file` or AEGIS_UPDATES_TOKEN (`Authorization: Bearer TOKEN` in the API); to create one, run `aegis-updates token create --role ROLE`",
     Forbidden FORBIDDEN "forbidden"
-        "use a token with that role",
+        "use a token with the required role",
     UnknownHost FORBIDDEN "unknown_host"
-        "open the page by its IP address, or add that name to listen.page_names in this daemon's configuration",
+        "open the page by IP address, or add the hostname to `listen.page_names` in this daemon's configuration",
     RateLimited TOO_MANY_REQUESTS "rate_limited"
-        "wait as long as Retry-After says",
+        "retry after the delay in the Retry-After header",
     TooManyWatchers TOO_MANY_REQUESTS "too_many_watchers"
-        "follow at another member, or poll the plan",
+        "connect to another member, or poll the plan",
     // What is asked.
     UnknownParameter BAD_REQUEST "unknown_parameter"
-        "leave it out, or correct its name",
+        "remove the parameter or correct its name",
     DuplicateParameter BAD_REQUEST "duplicate_parameter"
-        "give it once",
+        "specify the parameter only once",
     MalformedParameter BAD_REQUEST "malformed_parameter"
-        "correct the parameter, or leave it out",
+        "correct or remove the parameter",
     MalformedBody BAD_REQUEST "malformed_body"
-        "send a JSON object with the fields of this route",
+        "send a JSON object that matches this route's schema in `GET /openapi.json`",
     UnknownField BAD_REQUEST "unknown_field"
-        "leave the field out, or correct its name",
+        "remove the field or correct its name",
     UnknownRelease UNPROCESSABLE_ENTITY "unknown_release"
-        "say where it is, `--url URL` or `--file FILE`; or where all are: `aegis-updates release trust` for signed ones, `aegis-updates cluster set --release-source URL` for others",
+        "pass `--url URL` or `--file FILE`, or configure a source: `aegis-updates release trust ROOT --at URL` for signed releases, `aegis-updates cluster set --release-source URL` for unsigned ones",
     NoDigest UNPROCESSABLE_ENTITY "no_digest"
-        "say what must arrive: `--sha256 DIGEST`",
+        "pass the expected digest with `--sha256 DIGEST`",
     BeingFetched SERVICE_UNAVAILABLE "being_fetched"
-        "ask again: it goes on meanwhile",
+        "retry the request; the download continues in the background",
     UntrustedRepository UNPROCESSABLE_ENTITY "untrusted_repository"
-        "look whether URL and root are those that its owner published; where no web server is reached, add `--copy COPY`",
+        "check that the URL and root.json match those that the repository's owner published; if the cluster cannot reach the repository, run `aegis-updates release trust ROOT --at URL --copy COPY`",
     ReleaseRefused UNPROCESSABLE_ENTITY "release_refused"
-        "roll what `aegis-updates release list` shows; a host runs others only with origins.allow_unsigned in its own configuration",
+        "roll a release listed by `aegis-updates release list`; a host runs unsigned releases only if `origins.allow_unsigned` is set in its configuration",
     ArtifactRefused UNPROCESSABLE_ENTITY "artifact_refused"
-        "mend what it says, and repeat it",
+        "fix the reported problem and retry",
     NoArtifact NOT_FOUND "no_artifact"
-        "ask another member; one whose origins.shares is false sends nothing",
+        "try another member; a member does not serve binaries if `origins.shares` is false",
     NoSuchRelease NOT_FOUND "no_such_release"
-        "`aegis-updates release list` shows what is signed",
+        "run `aegis-updates release list` to see the signed releases",
     BeyondTheEnd RANGE_NOT_SATISFIABLE "beyond_the_end"
-        "ask for bytes that the file has",
+        "request a range within the file",
     NoPlanMeant CONFLICT "no_plan_meant"
-        "name the plan, below /plans; `aegis-updates plan list` shows them",
+        "specify a plan by its ID, using the routes under /plans; run `aegis-updates plan list` to see the plans",
     NoLog NOT_FOUND "no_log"
-        "look on that host; where systemd or PM2 keeps the database, with `journalctl -u UNIT` or `pm2 logs NAME`",
+        "read the log on that host; if systemd or PM2 manages the database, run `journalctl -u UNIT` or `pm2 logs NAME`",
     MalformedReason BAD_REQUEST "malformed_reason"
         "send the reason as UTF-8 text",
     ReasonRequired BAD_REQUEST "reason_required"
-        "send it in the header X-Reason, or with `--reason`",
+        "pass `--reason REASON` (the X-Reason header in the API)",
     MalformedIdempotencyKey BAD_REQUEST "malformed_idempotency_key"
-        "use 1 to 255 visible ASCII characters, a UUID for example",
+        "use 1 to 255 visible ASCII characters, such as a UUID",
     MalformedRevision BAD_REQUEST "malformed_revision"
-        "send the number that ETag gave",
+        "use the value of the plan's ETag header",
     MalformedName BAD_REQUEST "malformed_name"
-        "names are 1 to 63 of a-z, 0-9 and -, and do not begin with -",
+        "use 1 to 63 lowercase letters, digits and hyphens, not starting with a hyphen",
     DuplicateNodes BAD_REQUEST "duplicate_nodes"
-        "name each node once",
+        "list each node only once",
     TooManyNames BAD_REQUEST "too_many_names"
-        "name each node once",
+        "list only the cluster's nodes, each once",
     MalformedPlanId BAD_REQUEST "malformed_plan_id"
-        "ids look like p-17; `aegis-updates plan list` shows them",
+        "use an ID such as p-17; run `aegis-updates plan list` to see the plans",
     MalformedTokenId BAD_REQUEST "malformed_token_id"
-        "ids are 1 to 63 of a-z, 0-9 and -, and do not begin with -",
+        "use 1 to 63 lowercase letters, digits and hyphens, not starting with a hyphen",
     MalformedRole BAD_REQUEST "malformed_role"
-        "choose one of them",
+        "use viewer, operator, approver, admin or node",
     MalformedPlace BAD_REQUEST "malformed_place"
-        "use an id as an answer gave it, as in 1234.0",
+        "use a cursor or event ID from an earlier response, such as 1234.0",
     MalformedDuration BAD_REQUEST "malformed_duration"
-        "write for example 30s",
+        "use a duration such as 30s",
     MalformedVersion BAD_REQUEST "malformed_version"
-        "write for example 1.2.3",
+        "use a version such as 1.2.3",
     MalformedSha256 BAD_REQUEST "malformed_sha256"
-        "give the 64 hexadecimal digits, or the line, that `sha256sum` prints",
+        "use 64 hexadecimal digits, or a line of `sha256sum` output",
     MalformedUrl BAD_REQUEST "malformed_url"
-        "give an http or https URL without user or password",
+        "use an http or https URL without a username or password",
 }

@@ -113,7 +113,7 @@ impl Server {
                 match accept().await {
                     Ok(accepted) => return Some((permit, accepted)),
                     Err(error) => {
-                        tracing::warn!(%error, "a connection could not be accepted");
+                        tracing::warn!(%error, "failed to accept a connection");
                         tokio::time::sleep(ACCEPT_PAUSE).await;
                     }
                 }
@@ -146,7 +146,7 @@ impl Server {
             }
         };
         if let Err(error) = ended {
-            tracing::debug!(%error, "a connection ended early");
+            tracing::debug!(%error, "connection closed with an error");
         }
     }
 
@@ -175,10 +175,16 @@ mod tests {
     #[tokio::test]
     async fn a_client_that_reads_nothing_holds_no_connection() {
         let (mut client, stream) = duplex(1_024);
-        client.write_all(REQUEST).await.expect("it is taken");
+        client
+            .write_all(REQUEST)
+            .await
+            .expect("failed to write the request");
         let stream = Patient::new(stream, Duration::from_millis(50));
         let served = timeout(Duration::from_secs(10), server().serve(stream)).await;
-        assert!(served.is_ok(), "it is still waited for");
+        assert!(
+            served.is_ok(),
+            "the server did not close the stalled connection"
+        );
     }
 
     /// The whole takes longer than the limit, no part of it does.
@@ -186,12 +192,19 @@ mod tests {
     async fn a_slow_client_gets_its_whole_answer() {
         let limit = Duration::from_secs(1);
         let (mut client, stream) = duplex(64 * 1_024);
-        client.write_all(REQUEST).await.expect("it is taken");
+        client
+            .write_all(REQUEST)
+            .await
+            .expect("failed to write the request");
         let reader = async {
             let (mut taken, mut part) = (0, vec![0; 32 * 1_024]);
             loop {
                 sleep(limit / 20).await;
-                match client.read(&mut part).await.expect("it is open") {
+                match client
+                    .read(&mut part)
+                    .await
+                    .expect("failed to read the response")
+                {
                     0 => return taken,
                     more => taken += more,
                 }

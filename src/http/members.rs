@@ -10,12 +10,12 @@ use crate::control::service::MembershipAct;
 use crate::machine::refusal::Refusal;
 
 routes! {
-    GET "/cluster/members" Viewer "All members" list;
-    POST "/cluster/replacements" Admin "Have one member take another's place" replace;
+    GET "/cluster/members" Viewer "List members" list;
+    POST "/cluster/replacements" Admin "Replace one member with another" replace;
     DELETE "/cluster/members/{node}" Admin "Remove a member" remove;
-    POST "/cluster/members/{node}/address" Admin "Tell this member where another is reached now" moved;
-    POST "/cluster/members/{node}/promote" Admin "Give a member its vote" promote;
-    POST "/cluster/members/{node}/demote" Admin "Take a member's vote" demote;
+    POST "/cluster/members/{node}/address" Admin "Update the address that this member uses to reach another member" moved;
+    POST "/cluster/members/{node}/promote" Admin "Promote a learner to voter" promote;
+    POST "/cluster/members/{node}/demote" Admin "Demote a voter to learner" demote;
 }
 
 async fn list(call: Call) -> Result<Members, Problem> {

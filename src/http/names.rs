@@ -31,7 +31,10 @@ impl Names {
         if is_address || known.any(|known| known.eq_ignore_ascii_case(name)) {
             return Ok(());
         }
-        let what = format!("this daemon is not known as `{}`", clipped(name));
+        let what = format!(
+            "hostname `{}` is not allowed for this daemon",
+            clipped(name)
+        );
         Err(Kind::UnknownHost.problem(what))
     }
 }

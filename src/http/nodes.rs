@@ -15,14 +15,14 @@ use crate::machine::commands::{self, ArmNode, ClearDrift, UndrainNode};
 use crate::machine::state::Reply;
 
 routes! {
-    GET "/nodes" Viewer "All hosts" list;
-    GET "/nodes/{node}" Viewer "A host" show;
-    GET "/nodes/{node}/logs" Operator "The last lines that its database wrote" logs, query(LOG);
-    POST "/nodes/{node}/arm" Operator "Let plans act on an adopted node" arm;
-    POST "/nodes/{node}/labels" Operator "Say what a node is, to choose it by that" label;
-    POST "/nodes/{node}/clear" Operator "Accept a drift" clear;
-    POST "/nodes/{node}/undrain" Operator "Say anew when a drained node returns" undrain;
-    POST "/nodes/{node}/release-slot" Operator "Free the slot of a host that cannot answer" release_slot;
+    GET "/nodes" Viewer "List nodes" list;
+    GET "/nodes/{node}" Viewer "Get a node" show;
+    GET "/nodes/{node}/logs" Operator "Get the last lines of a node's database log" logs, query(LOG);
+    POST "/nodes/{node}/arm" Operator "Arm an observe-only node so that plans can act on it" arm;
+    POST "/nodes/{node}/labels" Operator "Set or remove a node's labels" label;
+    POST "/nodes/{node}/clear" Operator "Accept changes made to a node outside aegis-updates (drift)" clear;
+    POST "/nodes/{node}/undrain" Operator "Return a drained node to rotation, now or after a delay" undrain;
+    POST "/nodes/{node}/release-slot" Operator "Release the slot held by an unreachable host" release_slot;
 }
 
 async fn list(call: Call) -> Result<Nodes, Problem> {
@@ -58,7 +58,8 @@ async fn logs(call: Call) -> Result<DatabaseLog, Problem> {
         .node(&name)?
         .member;
     let lines = core.database_log(member, limit).await;
-    let unread = |why| Kind::NoLog.problem(format!("the log of {name} cannot be read: {why}"));
+    let unread =
+        |why| Kind::NoLog.problem(format!("failed to read the database log of {name}: {why}"));
     Ok(DatabaseLog {
         lines: lines.map_err(unread)?,
     })
@@ -99,7 +100,7 @@ async fn release_slot(call: Call, body: ReleaseSlot) -> Result<Done, Problem> {
     let node = call.node()?;
     let reason = call.reason.as_deref().unwrap_or_default();
     if reason.trim().is_empty() {
-        let what = "releasing a slot is an operator's word against a host's; it needs a reason";
+        let what = "a reason is required to release a slot without the host's confirmation";
         return Err(Kind::ReasonRequired.problem(what));
     }
     let command = commands::ReleaseSlot {

@@ -69,7 +69,9 @@ pub fn document() -> OpenApi {
     }
     let scheme = HttpBuilder::new()
         .scheme(HttpAuthScheme::Bearer)
-        .description(Some("A secret from `token create`."))
+        .description(Some(
+            "A token secret from `aegis-updates token create --role ROLE`.",
+        ))
         .build();
     let components = ComponentsBuilder::new()
         .schemas_from_iter(schemas)
@@ -78,7 +80,7 @@ pub fn document() -> OpenApi {
     let info = InfoBuilder::new()
         .title("aegis-updates")
         .version("v1")
-        .description(Some("Rolling updates of quorum databases."))
+        .description(Some("Rolling updates for quorum-based database clusters."))
         .build();
     let mut document = OpenApiBuilder::new()
         .info(info)
@@ -107,7 +109,7 @@ fn schemas() -> Schemas {
         let other = schemas.insert(name.clone(), schema.clone());
         debug_assert!(
             other.is_none_or(|other| other == schema),
-            "two types are called {name}"
+            "two schemas are named {name}"
         );
     }
     for route in ROUTES.iter().filter(|route| route.answer.kind == JSON) {
@@ -144,7 +146,7 @@ fn described(route: &Route, schemas: &Schemas) -> Operation {
     let mut builder = OperationBuilder::new()
         .summary(Some(route.summary))
         .description(Some(format!(
-            "Needs the role {role}, or one that includes it."
+            "Requires the {role} role or a role that includes it."
         )))
         .operation_id(Some(operation_id(route)))
         .request_body(body(route, schemas))
@@ -163,10 +165,13 @@ fn described(route: &Route, schemas: &Schemas) -> Operation {
         let mut response = response(*status, PROBLEM, JSON);
         match status {
             401 => {
-                response = response.header("WWW-Authenticate", text_header("`Bearer`."));
+                response = response.header("WWW-Authenticate", text_header("Always `Bearer`."));
             }
             429 | 503 => {
-                response = response.header("Retry-After", text_header("In seconds."));
+                response = response.header(
+                    "Retry-After",
+                    text_header("The number of seconds to wait before retrying."),
+                );
             }
             _ => {}
         }
@@ -214,7 +219,10 @@ fn response(status: u16, answer: Named, kind: &str) -> ResponseBuilder {
     ResponseBuilder::new()
         .description(status.canonical_reason().unwrap_or_default())
         .content(kind, content.build())
-        .header("X-Request-Id", text_header("Also in the logs."))
+        .header(
+            "X-Request-Id",
+            text_header("The request's ID, which also appears in the daemon's debug log."),
+        )
 }
 
 fn text_header(description: &str) -> Header {

@@ -41,7 +41,7 @@ impl<S> Patient<S> {
         let limit = self.limit;
         let stalled = self.stalled.get_or_insert_with(|| Box::pin(sleep(limit)));
         stalled.as_mut().poll(context).map(|()| {
-            let why = "the client takes nothing of its answer";
+            let why = "timed out waiting for the client to read the response";
             Err(io::Error::new(io::ErrorKind::TimedOut, why))
         })
     }

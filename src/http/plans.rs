@@ -20,12 +20,12 @@ use crate::machine::preference;
 use crate::plans::plan::{self, Status};
 
 routes! {
-    POST "/plans/preview" Viewer "What executing a plan would meet now" preview;
-    POST "/plans/simulate" Operator "Play a plan against the cluster as it is, with one thing going wrong each time" simulate;
-    GET "/plans" Viewer "All plans, newest first" list, query(PLANS);
-    GET "/plans/{id}" Viewer "A plan" show;
-    GET "/plans/{id}/explain" Viewer "What a plan waits for" explain;
-    GET "/plans/{id}/nodes" Viewer "A plan's nodes" nodes;
+    POST "/plans/preview" Viewer "Preview a plan and report what would block it" preview;
+    POST "/plans/simulate" Operator "Simulate a plan against the current cluster state, with one failure per run" simulate;
+    GET "/plans" Viewer "List plans, newest first" list, query(PLANS);
+    GET "/plans/{id}" Viewer "Get a plan" show;
+    GET "/plans/{id}/explain" Viewer "Explain what a plan is waiting for" explain;
+    GET "/plans/{id}/nodes" Viewer "List a plan's nodes" nodes;
 }
 
 async fn preview(call: Call, body: CreatePlan) -> Result<Preview, Problem> {
@@ -43,12 +43,12 @@ async fn simulate(call: Call, body: CreatePlan) -> Result<Simulated, Problem> {
     let state = call.read().await?.state;
     if state.nodes.len() > rehearsal::NODES_MAX {
         let what = format!(
-            "clusters of up to {} nodes are simulated",
+            "simulation supports clusters of at most {} nodes",
             rehearsal::NODES_MAX
         );
         return Err(Kind::MalformedBody
             .problem(what)
-            .help("`aegis-updates plan preview` without --simulate"));
+            .help("run `aegis-updates plan preview VERSION` without `--simulate`"));
     }
     let hosts = call.api.core.hosts().await;
     let health = |(name, host): (NodeName, HostView)| Some((name, host.sample?.healthy));
@@ -92,7 +92,7 @@ pub async fn list(call: Call) -> Result<Plans, Problem> {
 fn status(text: &str) -> Result<PlanStatus, Problem> {
     serde_json::from_value(text.into()).map_err(|error| {
         Kind::MalformedParameter
-            .problem(format!("there is no status `{}`", clipped(text)))
+            .problem(format!("unknown plan status `{}`", clipped(text)))
             .help(error.to_string())
     })
 }

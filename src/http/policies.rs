@@ -14,9 +14,9 @@ use crate::machine::commands::ScheduleRolls;
 use crate::machine::refusal::Refusal;
 
 routes! {
-    GET "/policies/activation/cluster" Viewer "What may be rolled, and when that happens by itself" show;
-    PUT "/policies/activation/cluster" Admin "Let new releases be rolled by themselves" set;
-    POST "/policies/evaluate" Viewer "Whether a release would be rolled by itself now, with every reason" evaluate;
+    GET "/policies/activation/cluster" Viewer "Get the policy for allowed releases and automatic rolls" show;
+    PUT "/policies/activation/cluster" Admin "Set the policy for automatic rolls" set;
+    POST "/policies/evaluate" Viewer "Check whether a release would be rolled automatically now, and list the reasons if not" evaluate;
 }
 
 async fn show(call: Call) -> Result<ShownPolicy, Problem> {
@@ -49,8 +49,8 @@ async fn evaluate(call: Call, body: Evaluate) -> Result<Activation, Problem> {
     known.url.as_ref().ok_or(Refusal::NoRepository)?;
     let unknown = || {
         Kind::ReleaseRefused
-            .problem(format!("{version} is no signed release"))
-            .help("`aegis-updates release list` shows them")
+            .problem(format!("{version} is not a signed release"))
+            .help("run `aegis-updates release list` to see the signed releases")
     };
     Ok(known.find(&version).ok_or_else(unknown)?.activation)
 }

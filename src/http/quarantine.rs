@@ -14,9 +14,9 @@ use crate::plans::version;
 use crate::releases::repository::Metadata;
 
 routes! {
-    GET "/quarantine" Viewer "Releases that are not rolled" list, query(READ);
-    POST "/quarantine/{release}" Operator "Roll a release no more" put;
-    DELETE "/quarantine/{release}" Operator "Let a release be rolled again" lift;
+    GET "/quarantine" Viewer "List quarantined releases" list, query(READ);
+    POST "/quarantine/{release}" Operator "Quarantine a release so that it cannot be rolled" put;
+    DELETE "/quarantine/{release}" Operator "Remove a release from quarantine" lift;
 }
 
 async fn list(call: Call) -> Result<Quarantine, Problem> {
@@ -42,7 +42,7 @@ async fn lift(call: Call) -> Result<Done, Problem> {
 async fn named(call: &Call) -> Result<(Digest, String), Problem> {
     let reason = call.reason.as_deref().unwrap_or_default();
     if reason.trim().is_empty() {
-        let what = "who meets this release later is told why; it needs a reason";
+        let what = "a reason is required to quarantine or unquarantine a release";
         return Err(Kind::ReasonRequired.problem(what));
     }
     let text = call.param("release");
@@ -51,7 +51,7 @@ async fn named(call: &Call) -> Result<(Digest, String), Problem> {
     let found =
         known.find(|(sha256, version)| sha256.to_string() == text || version::same(version, text));
     found.ok_or_else(|| {
-        let what = format!("this cluster knows no release `{}`", clipped(text));
+        let what = format!("release `{}` is not known to this cluster", clipped(text));
         Kind::UnknownRelease.problem(what)
     })
 }

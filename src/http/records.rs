@@ -13,8 +13,8 @@ use crate::machine::{image, records};
 use crate::snapshots::{Snapshot, Status};
 
 routes! {
-    GET "/records" Admin "All that people decided in this cluster, for a backup" get, query(READ);
-    POST "/records" Admin "Take over what was decided in a cluster that was lost; only a new one does" restore;
+    GET "/records" Admin "Export the cluster state for a backup" get, query(READ);
+    POST "/records" Admin "Restore a cluster-state backup (only into a new cluster)" restore;
 }
 
 async fn get(call: Call) -> Result<Records, Problem> {

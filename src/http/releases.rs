@@ -29,24 +29,24 @@ use crate::releases::repository::{Metadata, Repository};
 const PRODUCT: &str = "aegis-server";
 
 routes! {
-    GET "/releases" Viewer "What the trusted release repository has, and what was uploaded" list, query(READ);
-    GET "/releases/{release}" Viewer "One signed release, for this member's platform where there are several" show;
-    GET "/roots" Viewer "Which release repository is trusted, by which root" roots;
+    GET "/releases" Viewer "List signed and uploaded releases" list, query(READ);
+    GET "/releases/{release}" Viewer "Get a signed release, preferring the build for this member's platform" show;
+    GET "/roots" Viewer "Get the trusted release repository and its root" roots;
     POST "/roots" Admin "Trust a release repository" trust;
-    POST "/releases" Admin "Take new releases, certificates and revocations: the signed metadata of the trusted repository" import;
+    POST "/releases" Admin "Import the trusted repository's signed metadata: releases, certificates and revocations" import;
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TrustRepository {
-    /// `metadata/` and `targets/` lie below it.
+    /// The repository's base URL, which contains `metadata/` and `targets/`.
     #[schema(value_type = Url)]
     pub url: String,
-    /// Absent: `aegis-server`.
+    /// The product to take from the repository. Defaults to `aegis-server`.
     pub product: Option<String>,
-    /// The text of its root.json, got on a way that can be trusted.
+    /// The contents of the repository's `root.json`, obtained through a trusted channel.
     pub root: String,
-    /// Its newest metadata by name, where no member can read it at `url`.
+    /// The repository's latest metadata files by name. Use this if no member can reach `url`.
     #[serde(default)]
     pub files: BTreeMap<String, String>,
 }
@@ -54,18 +54,18 @@ pub struct TrustRepository {
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ImportMetadata {
-    /// By name, as they lie in the repository's `metadata/`.
+    /// The contents of the files in the repository's `metadata/` directory, by file name.
     pub files: BTreeMap<String, String>,
 }
 
-/// All null where no repository is trusted.
+/// The trusted release repository. Its fields are null if no repository is trusted.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 struct Roots {
     url: Option<String>,
     product: Option<String>,
-    /// The text of the root.json that was pinned.
+    /// The contents of the pinned `root.json`.
     pinned: Option<String>,
-    /// Of the newest root that follows from it.
+    /// The version of the newest root that chains from the pinned one.
     version: Option<u64>,
     stale_ms: Option<u64>,
 }
@@ -90,7 +90,7 @@ struct ShownRelease {
 async fn show(call: Call) -> Result<ShownRelease, Problem> {
     let version = release_version(call.param("release"))?.to_string();
     let release = list(call).await?.find(&version);
-    let unknown = || Kind::NoSuchRelease.problem(format!("{version} is no signed release"));
+    let unknown = || Kind::NoSuchRelease.problem(format!("{version} is not a signed release"));
     Ok(ShownRelease {
         release: release.ok_or_else(unknown)?,
     })
@@ -242,15 +242,15 @@ impl From<trust::Error> for Problem {
         let mut problem = match &error {
             Met::Superseded { by, .. } => Kind::ReleaseRefused
                 .problem(what)
-                .help(format!("`aegis-updates roll {by}`")),
+                .help(format!("run `aegis-updates roll {by}` instead")),
             Met::Uncertified { version, .. } => {
-                let asked = "what a host asks for stands below [origins] in its config.toml";
-                let help = format!("`aegis-updates release show {version}`; {asked}");
+                let asked = "each host's certificate requirements are under [origins] in its config.toml";
+                let help = format!("run `aegis-updates release show {version}` for details; {asked}");
                 Kind::ReleaseRefused.problem(what).help(help)
             }
             Met::Unread(_) | Met::Builders(_) | Met::Verifiers(_) => Kind::UntrustedRepository
                 .problem(what)
-                .help("correct what [origins] names in that host's config.toml"),
+                .help("correct the [origins] settings, or the files they refer to, in that host's config.toml"),
             Met::Unsigned { .. }
             | Met::OtherVersion { .. }
             | Met::Revoked { .. }

@@ -280,12 +280,15 @@ async fn whole(body: Body) -> Result<Bytes, Problem> {
     let limited = http_body_util::Limited::new(body, BODY_MAX);
     let collected = http_body_util::BodyExt::collect(limited);
     let collected = tokio::time::timeout(BODY_TIME_MAX, collected).await;
-    let late = |_| Kind::BodyTooSlow.problem("the body did not arrive in time");
+    let late = |_| Kind::BodyTooSlow.problem("timed out reading the request body");
     match collected.map_err(late)? {
         Ok(collected) => Ok(collected.to_bytes()),
-        Err(error) if error.is::<http_body_util::LengthLimitError>() => {
-            Err(Kind::BodyTooLarge.problem(format!("the body is larger than {BODY_MAX} bytes")))
+        Err(error) if error.is::<http_body_util::LengthLimitError>() => Err(Kind::BodyTooLarge
+            .problem(format!(
+                "the request body exceeds the limit of {BODY_MAX} bytes"
+            ))),
+        Err(error) => {
+            Err(Kind::MalformedBody.problem(format!("failed to read the request body: {error}")))
         }
-        Err(error) => Err(Kind::MalformedBody.problem(format!("the body cannot be read: {error}"))),
     }
 }

@@ -115,7 +115,7 @@ async fn answer(api: Arc<Api>, route: &Route, request: Request) -> Answer {
         session::check_page(&parts.headers)?;
     }
     let params = RawPathParams::from_request_parts(&mut parts, &()).await;
-    let params = params.map_err(|_| Kind::MalformedPath.problem("the path is not UTF-8"))?;
+    let params = params.map_err(|_| Kind::MalformedPath.problem("the path is not valid UTF-8"))?;
     let params: BTreeMap<String, String> = params
         .iter()
         .map(|(name, value)| (name.to_owned(), value.to_owned()))
@@ -144,7 +144,8 @@ fn authorize(principal: &Principal, needed: Role) -> Result<(), Problem> {
     if role.includes(needed) {
         return Ok(());
     }
-    let what = format!("{principal} has the role {role}; this needs {needed}");
+    let what =
+        format!("{principal} has the {role} role, but this request requires the {needed} role");
     Err(Kind::Forbidden.problem(what))
 }
 
@@ -165,12 +166,12 @@ fn request_id(headers: &HeaderMap) -> String {
 
 async fn not_found() -> Response<Body> {
     Kind::UnknownRoute
-        .problem("there is nothing at this path")
+        .problem("no route matches this path")
         .into_response()
 }
 
 async fn not_allowed() -> Response<Body> {
     Kind::MethodNotAllowed
-        .problem("this path does not take this method")
+        .problem("this route does not support the request method")
         .into_response()
 }

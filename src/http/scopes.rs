@@ -21,13 +21,13 @@ use crate::machine::refusal::Refusal;
 use crate::scopes;
 
 routes! {
-    GET "/scopes" Viewer "Groups of nodes, what runs there and who approves it" list, query(READ);
-    GET "/scopes/{scope}" Viewer "One of them" show;
-    PUT "/scopes/{scope}" Admin "Say which nodes belong together, and who approves there" keep;
-    DELETE "/scopes/{scope}" Admin "Let its nodes be like all others" remove;
-    POST "/scopes/{scope}/approvals" Approver "Say yes to the one update that waits there" approve;
-    POST "/scopes/{scope}/rollback" Operator "Take its newest update back" rollback;
-    GET "/scopes/{scope}/partitions" Viewer "Which hosts were cut off during its newest update" partitions;
+    GET "/scopes" Viewer "List scopes with their nodes, versions and approvers" list, query(READ);
+    GET "/scopes/{scope}" Viewer "Get a scope" show;
+    PUT "/scopes/{scope}" Admin "Create or replace a scope" keep;
+    DELETE "/scopes/{scope}" Admin "Remove a scope" remove;
+    POST "/scopes/{scope}/approvals" Approver "Approve the scope's only pending update" approve;
+    POST "/scopes/{scope}/rollback" Operator "Roll back the scope's latest update" rollback;
+    GET "/scopes/{scope}/partitions" Viewer "List the hosts that were unreachable during the scope's latest update" partitions;
 }
 
 async fn list(call: Call) -> Result<Scopes, Problem> {

@@ -23,11 +23,11 @@ use crate::machine::state::Reply;
 use crate::plans::plan::Status;
 
 routes! {
-    GET "/version" Viewer "What every node runs" version;
+    GET "/version" Viewer "Get the version that each node runs" version;
     POST "/plan" Operator "Create a plan" create;
     POST "/execute" Operator "Execute a plan" execute, query(WAIT), revised();
-    GET "/status/{id}" Viewer "A plan (as /plans/{id})" plans::show;
-    GET "/history" Viewer "All plans (as /plans)" plans::list, query(PLANS);
+    GET "/status/{id}" Viewer "Get a plan (alias of /plans/{id})" plans::show;
+    GET "/history" Viewer "List plans (alias of /plans)" plans::list, query(PLANS);
 }
 
 async fn version(call: Call) -> Result<Versions, Problem> {

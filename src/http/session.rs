@@ -23,8 +23,8 @@ const OF_ONE_TOKEN_MAX: usize = 256;
 const BY_PAGE: &str = "x-aegis-updates";
 
 routes! {
-    POST "/session" Viewer "Exchange the token of this request for a browser's cookie" sign_in, query(&[]);
-    DELETE "/session" Viewer "End the session of that cookie" sign_out, query(&[]);
+    POST "/session" Viewer "Exchange the request's token for a browser session cookie" sign_in, query(&[]);
+    DELETE "/session" Viewer "End the browser session" sign_out, query(&[]);
 }
 
 /// Who is signed in at this daemon, the oldest first.
@@ -78,7 +78,7 @@ impl Sessions {
 async fn sign_in(call: Call) -> Result<Session, Problem> {
     let (api, headers) = (&call.api, &call.headers);
     api.names.check(headers)?;
-    let missing = || Kind::Unauthorized.problem("there is no token in the request");
+    let missing = || Kind::Unauthorized.problem("the request has no token");
     let token = auth::bearer(headers)?.ok_or_else(missing)?;
     let secret = random::hexadecimal::<32>();
     // The browser is about to forget the one before.
@@ -139,8 +139,8 @@ pub fn check_page(headers: &HeaderMap) -> Result<(), Problem> {
     if headers.contains_key(BY_PAGE) && is_here {
         return Ok(());
     }
-    let what = "a browser's change must come from this daemon's own page";
-    let help = "a proxy in between must pass `Host` on as the browser sent it";
+    let what = "a write that uses a session cookie must come from this daemon's web page";
+    let help = "if you use a proxy, configure it to forward the `Host` header unchanged";
     Err(Kind::Forbidden.problem(what).help(help))
 }
 

@@ -17,11 +17,11 @@ use crate::machine::state::Reply;
 use crate::machine::{records, snapshots};
 
 routes! {
-    GET "/snapshots" Viewer "Snapshots of the cluster's records, and whether one is being taken" list, query(READ);
-    POST "/snapshots" Operator "Take a snapshot of the cluster's records" propose;
-    GET "/snapshots/status" Viewer "As /snapshots, with only those that wait or are being taken" status;
-    GET "/snapshots/{snapshot}" Viewer "One of them" show;
-    DELETE "/snapshots/{snapshot}" Operator "Take it not after all" abort;
+    GET "/snapshots" Viewer "List state snapshots and report whether one is in progress" list, query(READ);
+    POST "/snapshots" Operator "Take a state snapshot" propose;
+    GET "/snapshots/status" Viewer "List the state snapshots that are waiting or in progress" status;
+    GET "/snapshots/{snapshot}" Viewer "Get a state snapshot" show;
+    DELETE "/snapshots/{snapshot}" Operator "Abort a state snapshot" abort;
 }
 
 async fn list(call: Call) -> Result<Snapshots, Problem> {
@@ -86,9 +86,9 @@ async fn abort(call: Call) -> Result<Done, Problem> {
 fn id(call: &Call) -> Result<SnapshotId, Problem> {
     let text = call.param("snapshot");
     text.parse().map_err(|_| {
-        let what = format!("`{}` is not a snapshot's id", clipped(text));
+        let what = format!("`{}` is not a valid snapshot ID", clipped(text));
         Kind::MalformedParameter
             .problem(what)
-            .help("ids look like s-3; `aegis-updates snapshot list` shows them")
+            .help("use an ID such as s-3; run `aegis-updates snapshot list` to see the snapshots")
     })
 }

@@ -22,30 +22,31 @@ use crate::machine::state::Reply;
 use crate::plans::approval::statement;
 
 routes! {
-    GET "/plans/{id}/approvals" Viewer "Who has said yes, who must, and the text that is signed" approvals;
-    POST "/plans/{id}/approvals" Approver "Say yes to a plan that somebody else made" approve;
-    POST "/plans/{id}/pause" Operator "Take no further node" pause;
-    POST "/plans/{id}/overrides/{gate}" Admin "Go on although this gate is shut" override_gate;
-    DELETE "/plans/{id}/overrides/{gate}" Admin "Heed this gate again" heed_gate;
-    POST "/plans/{id}/resume" Operator "Go on" resume;
-    POST "/plans/{id}/cancel" Operator "End it as it is" cancel;
-    POST "/plans/{id}/rollback" Operator "Take it back" rollback;
-    GET "/plans/{id}/restore" Viewer "Which backups would be restored" restorable;
-    POST "/plans/{id}/restore" Operator "Take it back, and the data to the backups made for it" restore;
-    POST "/plans/{id}/nodes/{node}/retry" Operator "Try a failed or skipped node again" retry;
-    POST "/plans/{id}/nodes/{node}/skip" Operator "Leave a node as it is" skip;
+    GET "/plans/{id}/approvals" Viewer "Get a plan's approvals, its missing approvers and the statement to sign" approvals;
+    POST "/plans/{id}/approvals" Approver "Approve a plan that another operator created" approve;
+    POST "/plans/{id}/pause" Operator "Pause a plan before its next node" pause;
+    POST "/plans/{id}/overrides/{gate}" Admin "Override a check that blocks the plan" override_gate;
+    DELETE "/plans/{id}/overrides/{gate}" Admin "Remove the override of a check" heed_gate;
+    POST "/plans/{id}/resume" Operator "Resume a paused plan" resume;
+    POST "/plans/{id}/cancel" Operator "Cancel a plan without rolling back updated nodes" cancel;
+    POST "/plans/{id}/rollback" Operator "Roll back a plan" rollback;
+    GET "/plans/{id}/restore" Viewer "List the database backups that a restore would use" restorable;
+    POST "/plans/{id}/restore" Operator "Roll back a plan and restore the database backups taken for it" restore;
+    POST "/plans/{id}/nodes/{node}/retry" Operator "Retry a failed or skipped node" retry;
+    POST "/plans/{id}/nodes/{node}/skip" Operator "Skip a node in a plan" skip;
 }
 
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 struct Approvals {
     revision: u64,
-    /// Ids of tokens: while the plan waits, those whose word counts now.
+    /// The token IDs of the approvers. While the plan is pending, only approvals that are still
+    /// valid are listed.
     approved_by: Vec<String>,
-    /// In all; 0 once it was executed.
+    /// The total number of approvals required. 0 once the plan has been executed.
     needed: usize,
-    /// Those whose yes nobody else's stands for.
+    /// The required approvers who have not approved yet. No other approver can substitute for them.
     missing: Vec<String>,
-    /// Read it before you sign it. Null where the plan brings no release.
+    /// The statement that an approver reviews and signs. Null if the plan has no release.
     statement: Option<String>,
     stale_ms: Option<u64>,
 }
@@ -101,7 +102,7 @@ async fn heed_gate(call: Call) -> Result<PlanWritten, Problem> {
 async fn overridden(call: Call, withdrawn: bool) -> Result<PlanWritten, Problem> {
     let (plan, name) = (call.plan()?, call.param("gate"));
     let gate = serde_json::from_value(name.into()).map_err(|error| {
-        let what = format!("there is no gate `{}`", clipped(name));
+        let what = format!("unknown check `{}`", clipped(name));
         Kind::MalformedParameter
             .problem(what)
             .help(error.to_string())
@@ -135,7 +136,7 @@ async fn rollback(call: Call, body: RollBack) -> Result<PlanWritten, Problem> {
 
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct Restorable {
-    /// The nodes that would go back, and what each one's database called its backup.
+    /// The nodes that would be rolled back, each with the name of its database backup.
     pub backups: BTreeMap<NodeName, String>,
 }
 

@@ -25,12 +25,12 @@ const TTL_MAX: Millis = Millis::seconds(366 * 86_400);
 type Made = New<201, TokenMade>;
 
 routes! {
-    GET "/tokens" Admin "All tokens, without their secrets" list;
-    POST "/tokens" Admin "Make a token" create;
-    POST "/tokens/{token}/rotate" Admin "Give a token a new secret; the old one ends at once" rotate;
+    GET "/tokens" Admin "List tokens, without their secrets" list;
+    POST "/tokens" Admin "Create a token" create;
+    POST "/tokens/{token}/rotate" Admin "Rotate a token's secret, invalidating the old one immediately" rotate;
     DELETE "/tokens/{token}" Admin "Revoke a token" revoke;
-    POST "/cluster/join-tokens" Admin "Make a token for one joiner" create_join;
-    GET "/whoami" Viewer "Who asks" whoami, query(&[]);
+    POST "/cluster/join-tokens" Admin "Create a join token for one host" create_join;
+    GET "/whoami" Viewer "Get the caller's identity and role" whoami, query(&[]);
 }
 
 async fn list(call: Call) -> Result<Tokens, Problem> {
@@ -145,8 +145,8 @@ async fn whoami(call: Call) -> Result<Whoami, Problem> {
 fn ttl(given: Option<&str>, default: Millis) -> Result<u64, Problem> {
     let ttl = given.map_or(Ok(default), duration)?;
     if ttl.0 == 0 || ttl > TTL_MAX {
-        let what = format!("a token cannot live {ttl}");
-        let help = format!("give up to {TTL_MAX}");
+        let what = format!("token lifetime {ttl} is out of range");
+        let help = format!("use a lifetime greater than 0 and at most {TTL_MAX}");
         return Err(Kind::MalformedDuration.problem(what).help(help));
     }
     Ok(ttl.0)
@@ -155,7 +155,7 @@ fn ttl(given: Option<&str>, default: Millis) -> Result<u64, Problem> {
 /// The same pattern as a node's name: it stands in paths, logs and the journal.
 fn token_id(text: &str) -> Result<String, Problem> {
     let name = node_name(text).map_err(|_| {
-        Kind::MalformedTokenId.problem(format!("`{}` is not a token's id", clipped(text)))
+        Kind::MalformedTokenId.problem(format!("`{}` is not a valid token ID", clipped(text)))
     })?;
     Ok(name.to_string())
 }
