@@ -26,18 +26,18 @@ use crate::plans::spec::Kind;
 pub struct Summary {
     pub cluster: String,
     pub verdict: Verdict,
-    /// What stands behind the verdict, in one line.
+    /// One-line explanation of the verdict.
     pub headline: String,
-    /// Of the plan that is at work, or of the first of them.
+    /// Progress of the active plan, or of the first one if several are active.
     pub progress: Option<HowFar>,
-    /// The others.
+    /// The other active plans.
     #[serde(default)]
     pub beside: Vec<PlanId>,
     pub nodes: Vec<NodeState>,
-    /// The most pressing first.
+    /// Conditions that block a plan or need an operator, most urgent first.
     pub waits: Vec<Wait>,
     pub newest_update: Option<NewestUpdate>,
-    /// An update after that one, which ended before it took any node.
+    /// A later update that failed before it restarted any node.
     pub not_begun: Option<NotBegun>,
     pub stale_ms: Option<u64>,
 }
@@ -48,12 +48,12 @@ pub enum Verdict {
     Ok,
     Updating,
     Restarting,
-    /// Somebody works on a host, whose node is out of the balancer.
+    /// A node is drained for host maintenance.
     Maintenance,
     GoingBack,
-    /// Something stays as it is until a person does something.
+    /// A condition needs an operator.
     Attention,
-    /// A leader has just begun, and has not heard every daemon.
+    /// A newly elected leader has not yet received a report from every daemon.
     Starting,
     NoQuorum,
 }
@@ -63,7 +63,7 @@ pub struct HowFar {
     pub plan: PlanId,
     pub done: usize,
     pub total: usize,
-    /// If the rest takes as long a node as what is done, and before the first as long as the preview said.
+    /// Estimated time remaining, based on the finished nodes or, at first, on the preview.
     pub left_ms: Option<u64>,
 }
 
@@ -71,16 +71,16 @@ pub struct HowFar {
 pub struct NodeState {
     pub node: NodeName,
     pub version: Option<String>,
-    /// As in `serves` or `restarts`.
+    /// The node's current activity, as display text.
     pub doing: String,
-    /// The balancer sends it requests, as its daemon said last; null: that is silent.
+    /// Whether the node is in rotation, as last reported. Null if its daemon is unreachable.
     pub in_balancer: Option<bool>,
     pub for_ms: Option<u64>,
-    /// Until that is over; null where it depends on more than time.
+    /// Time until the activity ends, in milliseconds. Null if it has no fixed duration.
     pub left_ms: Option<u64>,
 }
 
-/// The newest update that took a node out of service.
+/// The most recent update that took a node out of rotation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct NewestUpdate {
     pub plan: PlanId,
@@ -89,23 +89,23 @@ pub struct NewestUpdate {
     pub to: String,
     pub by: String,
     pub detail: Option<String>,
-    /// Since this update ended, or its rollback if there was one; null while that runs.
+    /// Milliseconds since the update, or its rollback, ended. Null while it is in progress.
     pub ended_ms_ago: Option<u64>,
-    /// The nodes that `rollback` would take back now.
+    /// The nodes that `rollback` would roll back now.
     pub back: Vec<NodeName>,
-    /// It changed the data for good, and `rollback` is refused.
+    /// Whether the update changed the data irreversibly, so that `rollback` is refused.
     #[serde(default)]
     pub past_no_return: bool,
-    /// About how long that would take.
+    /// Estimated duration of a rollback, in milliseconds.
     pub back_takes_ms: u64,
-    /// Why whoever signed what ran before does not want it to run any more.
+    /// Why the release that a rollback would restore was revoked. Null if it was not.
     #[serde(default)]
     pub back_to_revoked: Option<String>,
-    /// Of `back`, the nodes whose data would go back too: what clients wrote there since is set aside.
+    /// The nodes in `back` whose data would be restored too. Newer writes are set aside.
     pub gives_up_writes_on: Vec<NodeName>,
-    /// The plan that took it back, or does so now.
+    /// The plan that rolled back the update, or is rolling it back.
     pub taken_back_by: Option<PlanId>,
-    /// Its release never got healthy somewhere, and is not rolled again until somebody says so.
+    /// Whether the release is quarantined. It cannot be rolled until it is unquarantined.
     pub in_quarantine: bool,
 }
 
@@ -202,10 +202,10 @@ fn headline(verdict: Verdict, state: &State, seen: &Seen, nodes: &[NodeState]) -
     let answer = seen.hosts.values().filter(|host| host.reachable).count();
     match verdict {
         Verdict::NoQuorum => {
-            format!("{answer} of {count} daemons answer; the databases are not touched")
+            format!("{answer} of {count} daemons are reachable; the databases are not affected")
         }
         Verdict::Starting => {
-            format!("{answer} of {count} daemons have reported yet; look again in some seconds")
+            format!("{answer} of {count} daemons have reported; check again in a few seconds")
         }
         Verdict::Attention => seen.waits.first().map_or_else(String::new, with_age),
         Verdict::Maintenance => {
@@ -320,7 +320,7 @@ impl NodeState {
         let (doing, for_ms) = in_plan(node, state).unwrap_or_else(|| by_itself(node, hosts, state));
         let left_ms = stays_for(node, state).filter(|_| node.reachable);
         let doing = match objection(node, hosts, state) {
-            Some(what) => format!("serves, and {what}"),
+            Some(what) => format!("serves, but {what}"),
             None => doing.to_owned(),
         };
         // A database that does not answer says no version, and its file has one all the same.
@@ -399,20 +399,20 @@ fn by_itself(node: &Node, hosts: &Hosts, state: &State) -> (&'static str, Option
     let silent_for = host.and_then(|host| host.silent_for_ms);
     match node.healthy {
         None if host.and_then(|host| host.age_ms).is_none() && silent_for.is_some() => {
-            ("not heard yet", None)
+            ("no report yet", None)
         }
         None => match host.and_then(|host| host.probed) {
-            Some(true) if was_away => ("left the balancer, and its daemon is silent", silent_for),
-            Some(true) => ("serves; its daemon is silent", silent_for),
-            Some(false) => ("does not serve, and its daemon is silent", silent_for),
-            None => ("daemon is silent", silent_for),
+            Some(true) if was_away => ("out of rotation; daemon unreachable", silent_for),
+            Some(true) => ("serves; daemon unreachable", silent_for),
+            Some(false) => ("does not serve; daemon unreachable", silent_for),
+            None => ("daemon unreachable", silent_for),
         },
         Some(false) => (
             "is not healthy",
             host.and_then(|host| host.unhealthy_for_ms),
         ),
         Some(true) if node.drained == Some(true) || node.ready == Some(false) => {
-            ("is out of the balancer", None)
+            ("out of rotation", None)
         }
         Some(true) => ("serves", None),
     }

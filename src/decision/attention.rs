@@ -109,15 +109,17 @@ fn restoring(state: &State, waits: &mut [Wait]) {
             if wait.subject.as_deref() == Some(node.name.as_str()) {
                 if let progress::Status::NeedsOperator { detail, .. } = ended {
                     wait.detail =
-                        format!("{} is down since its restore failed: {detail}", node.name);
+                        format!("{} is down because its restore failed: {detail}", node.name);
                 }
-                wait.help.push(help("to try the restore again", plan));
+                wait.help.push(help("to retry the restore", plan));
             }
         } else if let Some(plan) = newest
             && wait.help.iter().any(rolls)
         {
-            wait.help
-                .push(help("to restore the backups, losing newer writes", plan.id));
+            wait.help.push(help(
+                "to restore the database backups, losing newer writes",
+                plan.id,
+            ));
         }
     }
 }
@@ -202,7 +204,7 @@ pub fn pending(state: &State, plan: &Plan) -> Wait {
             Some(plan.id.to_string()),
             fenced.to_string(),
         );
-        return wait.help("to end it, and then roll it anew", cancel);
+        return wait.help("to cancel it, so that you can create a new plan", cancel);
     }
     match approvals::check(state, plan) {
         Err(Refusal::NotApproved {
@@ -244,7 +246,7 @@ fn of_node(state: &State, view: &ClusterView, node: &Node) -> Option<Wait> {
 }
 
 fn down(state: &State, view: &ClusterView, node: &Node, host: &Host, sample: &Sample) -> Wait {
-    let why = sample.remarks.unwell.as_deref().unwrap_or("no answer");
+    let why = sample.remarks.unwell.as_deref().unwrap_or("no response");
     let mut wait = waiting::database_down(&node.name, why);
     wait.for_ms = host.unhealthy_for.map(|unhealthy_for| unhealthy_for.0);
     let is_installed = |release: &Release| node.database.installed == Some(release.sha256);
@@ -253,7 +255,7 @@ fn down(state: &State, view: &ClusterView, node: &Node, host: &Host, sample: &Sa
     }
     let releases = match state.live_plan() {
         Some(plan) if plan.cancelling => vec![Help {
-            when: "to have it go back at once".to_owned(),
+            when: "to roll it back now".to_owned(),
             command: format!("aegis-updates rollback {}", plan.id),
         }],
         Some(_) => Vec::new(),
@@ -262,7 +264,7 @@ fn down(state: &State, view: &ClusterView, node: &Node, host: &Host, sample: &Sa
     };
     // It may well have fallen ill by itself.
     releases.into_iter().fold(wait, |wait, help| {
-        let when = format!("if the release is at fault, {}", help.when);
+        let when = format!("if the release is the cause, {}", help.when);
         wait.help(when, help.command)
     })
 }
@@ -276,12 +278,14 @@ pub fn cautions(state: &State, view: &ClusterView) -> Vec<String> {
     let pressing = of_nodes.filter(|wait| wait.kind == WaitKind::NeedsPerson);
     let approvers = match approvals::needed(state) {
         0 => None,
-        1 => Some("somebody else must approve it before it begins".to_owned()),
-        more => Some(format!("{more} others must approve it before it begins")),
+        1 => Some("the plan needs one approval from another approver to start".to_owned()),
+        more => Some(format!(
+            "the plan needs {more} approvals from other approvers to start"
+        )),
     };
     let of_nodes = pressing.map(|wait| wait.detail);
     let settings = changed_settings(state, view)
-        .map(|(name, how)| format!("{name} gets other settings with this start: {how}"));
+        .map(|(name, how)| format!("{name} will restart with changed settings: {how}"));
     let all = approvers.into_iter().chain(of_nodes);
     all.chain(settings).collect()
 }
@@ -348,14 +352,13 @@ fn is_by_scope(state: &State, runs: &BTreeMap<&NodeName, Digest>) -> bool {
 fn backups(snapshot: &snapshots::Snapshot) -> Option<Wait> {
     let missing: Vec<&str> = snapshot.without_backup().map(NodeName::as_str).collect();
     let detail = format!(
-        "snapshot {} waits for the backup of {}",
+        "state snapshot {} is waiting for the database backup on {}",
         snapshot.id,
         few(&missing)
     );
     let abort = format!("aegis-updates snapshot abort {}", snapshot.id);
-    (!missing.is_empty()).then(|| {
-        Wait::new(WaitKind::Offer, "backing_up", None, detail).help("to give it up", abort)
-    })
+    (!missing.is_empty())
+        .then(|| Wait::new(WaitKind::Offer, "backing_up", None, detail).help("to abort it", abort))
 }
 
 /// By the newest snapshot that says anything of it.
@@ -380,7 +383,7 @@ fn revoked(state: &State, view: &ClusterView) -> Vec<Wait> {
         let leaving: Vec<_> = leaving.map(|(_, node, when)| (node, when)).collect();
         let mut wait = waiting::revoked(quarantine, &nodes, &leaving);
         wait.help = one_version::helps(state, &runs, Some(nodes.first()?));
-        let others = "to see what else can be rolled";
+        let others = "to list other releases";
         Some(match wait.help.is_empty() {
             true => wait.help(others, "aegis-updates release list"),
             false => wait,

@@ -65,11 +65,11 @@ pub fn quorum_acknowledged(view: &ClusterView) -> Result<(), BlockedGate> {
         Some(age) if age <= QUORUM_ACK_AGE_MAX => Ok(()),
         Some(age) => Err(BlockedGate::new(
             Gate::Quorum,
-            format!("a majority last answered {age} ago"),
+            format!("a majority of the voters last responded {age} ago"),
         )),
         None => Err(BlockedGate::new(
             Gate::Quorum,
-            "no majority has answered this leader yet",
+            "a majority of the voters has not responded to this leader yet",
         )),
     }
 }
@@ -100,10 +100,10 @@ pub fn members(state: &State, view: &ClusterView, candidate: &Node) -> Result<()
         .collect();
     let missing = match behind.is_empty() {
         true => String::new(),
-        false => format!("; behind or silent: {}", behind.join(", ")),
+        false => format!("; lagging or unreachable: {}", behind.join(", ")),
     };
     let detail = format!(
-        "{} of {} voting daemons would go on without the host of {}, and {needed} must{missing}",
+        "only {} of {} voters would remain without {} (quorum is {needed}){missing}",
         able.len(),
         configured.len(),
         candidate.name,
@@ -130,7 +130,7 @@ fn safe_to_stop(view: &ClusterView, node: &Node) -> Result<(), BlockedGate> {
     match view.hosts.get(&node.name).and_then(|host| host.fresh()) {
         None => Err(BlockedGate::new(
             Gate::SafeToStop,
-            format!("the host of {} was not heard lately", node.name),
+            format!("the host of {} has not reported recently", node.name),
         )),
         Some(sample) => sample
             .safe_to_stop

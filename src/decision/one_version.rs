@@ -96,7 +96,7 @@ fn way_back(
         count => format!(" on {count} nodes"),
     };
     let help = Help {
-        when: format!("to go back to {versions}{everywhere}"),
+        when: format!("to roll back to {versions}{everywhere}"),
         command: format!("aegis-updates rollback {}", plan.id),
     };
     (sure, versions, help)
@@ -140,8 +140,8 @@ fn way_on(state: &State, updates: &[&Plan], release: &Release) -> (Sure, String,
         command.push_str(" --allow-drift");
     }
     let when = match sure {
-        Sure::OnAgain => format!("to try {version} everywhere again"),
-        _ => format!("to run {version} everywhere"),
+        Sure::OnAgain => format!("to retry {version} on all nodes"),
+        _ => format!("to roll {version} to all nodes"),
     };
     (sure, version.to_string(), Help { when, command })
 }

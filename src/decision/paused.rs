@@ -104,7 +104,7 @@ struct Silent {
 
 fn paused(plan: &Plan, obstacles: &Obstacles) -> Wait {
     let id = plan.id;
-    let why = plan.detail.as_deref().unwrap_or("somebody paused it");
+    let why = plan.detail.as_deref().unwrap_or("an operator paused it");
     let detail = format!("{} is paused: {why}", purpose(plan));
     let mut wait = Wait::needs_person("paused", &id, detail);
     for Silent {
@@ -114,11 +114,11 @@ fn paused(plan: &Plan, obstacles: &Obstacles) -> Wait {
     {
         if *can_be_skipped {
             let skip = format!("aegis-updates node skip {node}");
-            wait = wait.help(format!("to go on without {node}"), skip);
+            wait = wait.help(format!("to continue without {node}"), skip);
         }
         wait = wait
             .help(
-                format!("on {node}, if that machine is up; then type `status` here again"),
+                format!("on {node}, if the host is up (then check the status again)"),
                 "systemctl start aegis-updates",
             )
             .help_the_lost(node);
@@ -132,15 +132,15 @@ fn paused(plan: &Plan, obstacles: &Obstacles) -> Wait {
     let stands = obstacles.is_quarantined || !obstacles.failed.is_empty();
     if obstacles.silent.is_empty() && !(stands && can_turn) {
         let when = match plan.cancelling {
-            true => "to let it end".to_owned(),
-            false => format!("to go on to {}", leads_to(plan, of)),
+            true => "to finish cancelling it".to_owned(),
+            false => format!("to continue to {}", leads_to(plan, of)),
         };
         wait = wait.help(when, resume(plan));
     }
     if plan.past_no_return {
         wait = wait.help_forward();
     } else if can_turn {
-        let when = format!("to go back to {}", waiting::before(plan));
+        let when = format!("to roll back to {}", waiting::before(plan));
         wait = wait.help(when, format!("aegis-updates rollback {id}"));
     }
     if can_turn && plan.strategy.snapshot && plan.snapshot.is_none() {
@@ -152,7 +152,7 @@ fn paused(plan: &Plan, obstacles: &Obstacles) -> Wait {
     };
     match obstacles.failed.iter().find(failed).filter(|_| can_turn) {
         Some(node) => wait.help(
-            format!("to try {node} again"),
+            format!("to retry {node}"),
             format!("aegis-updates node retry {node}"),
         ),
         None => wait,
@@ -165,10 +165,10 @@ fn without_backups(wait: Wait, plan: &Plan, stands: bool) -> Wait {
     let pass = format!("aegis-updates plan override {id} snapshot --reason WHY");
     match plan.overridden.contains(&Gate::Snapshot) {
         true if stands && plan.cost.began_run_ms.is_none() => {
-            wait.help("to go on without backups", resume(plan))
+            wait.help("to continue without database backups", resume(plan))
         }
         true => wait,
-        false => wait.help("to do without backups, and then resume", pass),
+        false => wait.help("to skip the database backups (then resume the plan)", pass),
     }
 }
 
@@ -187,6 +187,6 @@ fn resume(plan: &Plan) -> String {
 fn leads_to(plan: &Plan, of: Direction) -> String {
     match of {
         Direction::Forward => to(plan),
-        Direction::Back => "what ran before".to_owned(),
+        Direction::Back => "the previous version".to_owned(),
     }
 }

@@ -74,7 +74,7 @@ pub fn cache_barrier(
     {
         None => Ok(()),
         Some((other, _)) => {
-            let detail = format!("{other} has not applied the newest cache invalidation");
+            let detail = format!("{other} has not applied the latest cache invalidation");
             let blocked = BlockedGate::new(Gate::Cache, detail);
             Err(Refusal::GateShut { blocked })
         }

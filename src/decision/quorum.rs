@@ -37,7 +37,7 @@ pub fn is_being_lost(state: &State, view: &ClusterView, plan: &Plan) -> Result<(
     let names: Vec<&str> = lost.iter().map(|(name, _)| name.as_str()).collect();
     Err(BlockedGate::new(
         Gate::QuorumLoss,
-        format!("too few databases serve; down: {}", few(&names)),
+        format!("too few databases are serving; down: {}", few(&names)),
     ))
 }
 

@@ -188,12 +188,12 @@ pub fn host_works(state: &State, view: &ClusterView, plan: &Plan, node: &Node) -
         false => plan.strategy.on_node_failure,
     };
     let next = match (back, on_failure) {
-        (None, _) => "it needs a person".to_owned(),
+        (None, _) => "the node needs an operator, unless it recovers first".to_owned(),
         (Some(_), OnNodeFailure::Pause) => {
-            "the plan pauses and waits for you, unless that ends before".to_owned()
+            "the plan pauses for an operator, unless the node recovers first".to_owned()
         }
         (Some(version), OnNodeFailure::RollbackNode | OnNodeFailure::RollbackAll) => {
-            format!("it goes back to {version}, unless that ends before")
+            format!("the node is rolled back to {version}, unless it recovers first")
         }
     };
     let wait = wait.then(next).within(left_ms);
@@ -201,7 +201,7 @@ pub fn host_works(state: &State, view: &ClusterView, plan: &Plan, node: &Node) -
         Some(Step::Verifying) => {
             let more = Millis(patience.0.saturating_mul(2).max(LONG.0));
             let edit = format!("plan edit {} --verify-deadline {more}", plan.id);
-            wait.help("to give it more time", format!("aegis-updates {edit}"))
+            wait.help("to extend the deadline", format!("aegis-updates {edit}"))
         }
         _ => wait,
     }
@@ -212,12 +212,16 @@ pub fn silent(state: &State, view: &ClusterView, plan: &Plan, name: &NodeName) -
     let silent_for = view.hosts.get(name).map_or(0, |host| host.silent_for.0);
     let can_be_skipped = goes_on_without(state, view, plan, name);
     if plan.status != plan::Status::InProgress {
-        return waiting::host_silent(name, "it goes on when that daemon answers", can_be_skipped)
-            .since(silent_for);
+        return waiting::host_silent(
+            name,
+            "the plan continues when it is reachable",
+            can_be_skipped,
+        )
+        .since(silent_for);
     }
     let next = match plan.strategy.on_unreachable {
-        OnUnreachable::Pause => "the plan is paused",
-        OnUnreachable::Skip => "the plan goes on without it",
+        OnUnreachable::Pause => "the plan pauses",
+        OnUnreachable::Skip => "the plan skips the node",
     };
     let left = plan.strategy.unreachable_after.0.saturating_sub(silent_for);
     let wait = waiting::host_silent(name, next, can_be_skipped);

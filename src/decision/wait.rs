@@ -8,44 +8,47 @@ use crate::base::ids::{NodeName, PlanId};
 /// The way on where there is none back.
 pub const FORWARD: &str = "aegis-updates roll VERSION --irreversible --instead";
 
-/// One thing that a plan waits for, or that needs a person.
+/// A condition that a plan is waiting for, or that needs an operator.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Wait {
-    /// Stable, snake_case.
+    /// Stable identifier of the condition, in snake_case.
     pub code: String,
     pub kind: WaitKind,
-    /// The node or plan that it is about.
+    /// The node or plan that the condition applies to.
     pub subject: Option<String>,
-    /// Where several plans are live: whose it is.
+    /// The plan that is waiting. Set if several plans are active.
     #[serde(default)]
     pub plan: Option<PlanId>,
-    /// One sentence, without its full stop.
+    /// Description of the condition, without a final full stop.
     pub detail: String,
-    /// How long it has been so; null when it is worked out anew and nobody remembers.
+    /// How long the condition has lasted, in milliseconds. Null if unknown.
     pub for_ms: Option<u64>,
-    /// What happens next by itself.
+    /// What happens next without operator action.
     pub next: Option<String>,
-    /// Until then.
+    /// Time until `next` happens, in milliseconds.
     pub left_ms: Option<u64>,
+    /// Suggested commands.
     pub help: Vec<Help>,
 }
 
+/// Whether a condition needs an operator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum WaitKind {
-    /// It stays so until a person does something.
+    /// The condition lasts until an operator acts.
     NeedsPerson,
-    /// It ends by itself.
+    /// The condition clears automatically.
     Passing,
-    /// Nothing is wrong; somebody may want to go on with it.
+    /// Nothing is wrong. An operator can act on it, but does not have to.
     Offer,
 }
 
-/// A command that helps, as a person types it, and when it is the right one.
+/// A suggested command and when to use it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Help {
-    /// As in `to go back to 1.2.0`.
+    /// When or why to run the command, such as `to roll back to 1.2.0`.
     pub when: String,
+    /// The command line. Placeholders are in capitals.
     pub command: String,
 }
 
@@ -109,13 +112,13 @@ impl Wait {
 
     /// Past the point of no return.
     pub fn help_forward(self) -> Self {
-        self.help("to go on with a newer release", FORWARD)
+        self.help("to roll forward to a newer release", FORWARD)
     }
 
     /// The daemon of a silent host, or the host itself.
     pub fn help_the_silent(self, node: &NodeName) -> Self {
         self.help(
-            format!("on {node}, if that machine is up"),
+            format!("on {node}, if the host is up"),
             "systemctl start aegis-updates",
         )
         .help_the_lost(node)

@@ -96,56 +96,56 @@ facts! {
         about node => say!("{node} joined the cluster");
     /// After a majority was lost for good.
     ClusterRecovered { node: NodeName, incarnation: u64 }
-        about node => say!("{node} goes on alone: a majority was lost for good");
+        about node => say!("the cluster was recovered from {node} after a majority was permanently lost");
     NodeRemoved { node: NodeName }
         about node => say!("{node} was removed from the cluster");
     NodeArmed { node: NodeName }
-        about node => say!("{node} is armed: plans may update it");
+        about node => say!("{node} was armed: plans can now update it");
     /// `labels`: all that it has now.
     NodeLabelled { node: NodeName, labels: Vec<String> }
         about node => match labels.is_empty() {
-            true => say!("{node} has no labels any more"),
+            true => say!("all labels were removed from {node}"),
             false => say!("{node} is labelled {}", labels.join(", ")),
         };
     NodeMoved { node: NodeName, address: String, peer: String }
-        about node => say!("{node} is now reached at {peer}");
+        about node => say!("the address of {node} changed to {peer}");
     MembershipOpened { change: String }
-        about () => say!("change of members begun: {change}");
+        about () => say!("membership change started: {change}");
     MembershipClosed { done: bool }
-        about () => (!done).then(|| "change of members given up".to_owned());
+        about () => (!done).then(|| "membership change aborted".to_owned());
     MembershipChanged { voters: Vec<MemberId>, members: Vec<MemberId> }
-        about () => say!("{} of {} members vote", voters.len(), members.len());
+        about () => say!("membership changed: {} of {} members are voters", voters.len(), members.len());
     SettingsChanged {
         url_allow: Vec<String>,
         release_source: Option<String>,
         voters_max: usize,
         #[serde(default)] approvals: usize,
         #[serde(default)] snapshot_every: u64
-    } about () => say!("the cluster's settings were changed");
+    } about () => say!("cluster settings were changed");
     /// `root`: as it was pinned.
     RepositoryTrusted { url: String, product: String, root: Digest }
-        about () => say!("releases come from {url}, and only what it has signed");
+        about () => say!("repository {url} is now trusted; releases must be signed by it");
     MetadataKept { versions: Versions }
         about () => None;
     /// The trusted repository offers it for the first time.
     ReleaseDeclared { version: String, sha256: Digest }
-        about () => say!("{version} is out");
+        about () => say!("release {version} is available");
     ReleaseUploaded { version: String, sha256: Digest }
-        about () => say!("{version} was uploaded");
+        about () => say!("release {version} was uploaded");
     BuildersDisagree { version: String, sha256: Digest, builder: String }
-        about () => say!("ALARM: {builder} built another file than {version} from its source");
+        about () => say!("ALARM: {builder} built a different binary from the source of {version}");
     RollsScheduled {
         window: Option<Window>,
         #[serde(default, skip_serializing_if = "BTreeSet::is_empty")] cohorts: BTreeSet<String>
     } about () => Some(scheduled(window.as_ref(), cohorts));
     Quarantined { version: String, sha256: Digest, why: String }
-        about () => say!("{version} is not rolled any more: {why}");
+        about () => say!("release {version} was quarantined: {why}");
     QuarantineLifted { version: String, sha256: Digest }
-        about () => say!("{version} may be rolled again");
+        about () => say!("release {version} was removed from quarantine");
     RollsHeld { reason: String, until_wall_ms: u64 }
-        about () => say!("nothing is rolled for a while: {reason}");
+        about () => say!("rolls were put on hold: {reason}");
     HoldReleased { of: Vec<String> }
-        about () => say!("the hold by {} is lifted", of.join(" and "));
+        about () => say!("the hold by {} was released", of.join(" and "));
     ScopeKept {
         scope: NodeName,
         nodes: BTreeSet<NodeName>,
@@ -153,20 +153,20 @@ facts! {
         #[serde(default, skip_serializing_if = "Option::is_none")] rollback: Option<RollbackPreference>
     } about () => Some(of_scope(scope, nodes, approvers, *rollback));
     ScopeDropped { scope: NodeName }
-        about () => say!("{scope} is no scope any more");
+        about () => say!("scope {scope} was removed");
     VersionRaised { from: version::Cluster, to: version::Cluster }
-        about () => say!("the cluster is at version {to} for good");
+        about () => say!("the cluster version was permanently raised to {to}");
     /// `phase`: what every member does now. `None`: all have done it, and the CA before counts nowhere.
     AuthorityReplaced { authority: Digest, phase: Option<Phase> }
         about () => say!("{}", followed(*phase));
     /// `node`: the leader's; `None` before the cluster is formed.
     TermOpened { leader: MemberId, node: Option<NodeName>, idle_ms: Option<u64> }
         about () => match node {
-            Some(node) => say!("{node} leads"),
-            None => say!("member {leader} leads"),
+            Some(node) => say!("{node} became the leader"),
+            None => say!("member {leader} became the leader"),
         };
     HandoffFailed { target: Option<MemberId>, reason: String, tries: u32 }
-        about () => say!("leadership could not be handed over: {reason}");
+        about () => say!("leadership transfer failed: {reason}");
 
     /// `version` is set for an update. Stored format 1 did not record `kind`.
     PlanCreated {
@@ -174,7 +174,7 @@ facts! {
         kind: Option<Kind>,
         #[serde(default, skip_serializing_if = "Option::is_none")] version: Option<String>
     } about plan => match kind {
-        Some(kind) => say!("plan {plan} created, {}", created(*kind, version.as_deref())),
+        Some(kind) => say!("plan {plan} created {}", created(*kind, version.as_deref())),
         None => say!("plan {plan} created"),
     };
     /// With all that is needed to check it later. `statement`: what was signed.
@@ -192,13 +192,13 @@ facts! {
     } about plan => say!("plan {plan} was edited: {}", changes.join(", "));
     GateOverridden { plan: PlanId, gate: Gate, #[serde(default)] withdrawn: bool }
         about plan => match withdrawn {
-            true => say!("plan {plan} heeds `{gate}` again"),
-            false => say!("plan {plan} goes on past `{gate}`"),
+            true => say!("plan {plan}: the override of check `{gate}` was withdrawn"),
+            false => say!("plan {plan}: check `{gate}` was overridden"),
         };
     NoReturn { plan: PlanId, node: NodeName }
-        about (plan, node) => say!("plan {plan} passes its point of no return, with {node}");
+        about (plan, node) => say!("plan {plan} passed its point of no return on {node}");
     RestoreOrdered { plan: PlanId, node: NodeName, backup: String }
-        about (plan, node) => say!("plan {plan}: the data of {node} are to go back to {backup}");
+        about (plan, node) => say!("plan {plan}: {node} will be restored from database backup {backup}");
     QuorumLost { plan: PlanId, cause: String }
         about plan => say!("plan {plan}: quorum was lost: {cause}");
 
@@ -213,9 +213,9 @@ facts! {
         first: bool,
         evidence: Vec<Evidence>,
         #[serde(default, skip_serializing_if = "Option::is_none")] others: Option<OthersHealthy>
-    } about (plan, node) => (goal == "rollback").then(|| format!("{node} goes back"));
+    } about (plan, node) => (goal == "rollback").then(|| format!("{node} is rolling back"));
     Reverted { node: NodeName, generation: Generation }
-        about node => say!("{node} stays as it was");
+        about node => say!("{node} is left unchanged");
     Permitted { node: NodeName, generation: Generation, kind: PermitKind, attempt: u64 }
         about node => None;
     StepEntered { plan: PlanId, node: NodeName, generation: Generation, step: Step }
@@ -240,15 +240,15 @@ facts! {
     } about (plan, node) => turned(node, to, detail);
     /// `class`: what that means for the plan.
     CutOff { plan: PlanId, node: NodeName, class: Class }
-        about (plan, node) => say!("{node} is cut off: its host is not heard");
+        about (plan, node) => say!("{node} is unreachable");
     HeardAgain { plan: PlanId, node: NodeName, after_ms: u64 }
-        about (plan, node) => say!("{node} is heard again, after {}", told(*after_ms));
+        about (plan, node) => say!("{node} is reachable again after {}", told(*after_ms));
     ExternalChange { node: NodeName, detail: String }
-        about node => say!("{node} was changed by hand: {detail}");
+        about node => say!("{node} was changed outside aegis-updates: {detail}");
     ActedIsolated { node: NodeName, detail: String }
-        about node => say!("{node} acted by itself: {detail}");
+        about node => say!("{node} acted while isolated from the cluster: {detail}");
     DriftCleared { node: NodeName }
-        about node => say!("{node} is accepted as it is");
+        about node => say!("the external change to {node} was accepted");
     /// Somebody said anew when its drain ends; 0: now.
     Undrained { plan: PlanId, node: NodeName, #[serde(default)] after_ms: u64 }
         about (plan, node) => Some(returns(node, *after_ms));
@@ -260,7 +260,7 @@ facts! {
         about () => None;
     /// `backup`: as the database calls it.
     DatabaseBackedUp { snapshot: SnapshotId, node: NodeName, backup: String }
-        about node => say!("snapshot {snapshot}: the database of {node} made {backup}");
+        about node => say!("state snapshot {snapshot}: {node} created database backup {backup}");
     /// `digest`: of the records. `signatures`: of a majority of the voters, over `snapshots::statement` of these fields.
     SnapshotCompleted {
         snapshot: SnapshotId,
@@ -269,28 +269,28 @@ facts! {
         members: Vec<NodeName>,
         #[serde(default)] cluster: String,
         #[serde(default)] signatures: BTreeMap<NodeName, Signed>
-    } about () => say!("snapshot {snapshot}: {} hold the same records", names(members));
+    } about () => say!("state snapshot {snapshot} completed: the cluster state matches on {}", names(members));
     /// Of a member that holds others, or that answered after it was complete.
     SnapshotCompared { snapshot: SnapshotId, node: NodeName, same: bool }
         about node => match same {
-            true => say!("snapshot {snapshot}: {node} holds the same records, too"),
-            false => say!("snapshot {snapshot}: {node} holds OTHER records"),
+            true => say!("state snapshot {snapshot}: the cluster state on {node} also matches"),
+            false => say!("state snapshot {snapshot}: the cluster state on {node} has DIVERGED"),
         };
     SnapshotAborted { snapshot: SnapshotId, why: String }
-        about () => say!("snapshot {snapshot} was not taken: {why}");
+        about () => say!("state snapshot {snapshot} was aborted: {why}");
     AdminReplacementScheduled { old: String, new: String, epoch: u64 }
-        about () => say!("{new} is to be administrator in the place of {old}, from identity epoch {epoch} on");
+        about () => say!("administrator {old} will be replaced by {new} at identity epoch {epoch}");
     /// `epoch`: from which on the old one's token opens nothing.
     AdminReplaced { old: String, new: String, epoch: u64 }
-        about () => say!("{new} is administrator in the place of {old}");
+        about () => say!("administrator {old} was replaced by {new}");
     EpochAdvanced { epoch: u64 }
-        about () => say!("identity epoch {epoch} has begun");
+        about () => say!("identity epoch {epoch} started");
     /// A new cluster has taken over what was decided in another.
     RecordsRestored { cluster: String, epoch: u64 }
-        about () => say!("what was decided in {cluster} up to epoch {epoch} holds here");
+        about () => say!("cluster state was restored from cluster {cluster} at snapshot epoch {epoch}");
     /// `chain`: of the last record that is gone, so that the next one can still be checked.
     JournalPruned { through: u64, chain: Digest }
-        about () => say!("the journal up to entry {through} was exported, and is kept there");
+        about () => say!("the journal was pruned through entry {through} after an export");
     /// `key`: of its holder, who signs approvals with the other half.
     TokenCreated {
         id: String,
@@ -298,12 +298,12 @@ facts! {
         #[serde(default, skip_serializing_if = "Option::is_none")] key: Option<Base64>
     } about () => say!("token {id} created: {grants}");
     TokenRotated { id: String }
-        about () => say!("token {id} has a new secret");
+        about () => say!("token {id} rotated");
     TokenRevoked { id: String }
         about () => say!("token {id} revoked");
     /// Who revoked it was replaced.
     TokenRestored { id: String }
-        about () => say!("token {id} is good again");
+        about () => say!("token {id} reinstated");
     /// The machine met a state that must not be. Plans are paused.
     Alarm { detail: String }
         about () => say!("ALARM: {detail}");

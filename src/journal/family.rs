@@ -6,15 +6,23 @@ use utoipa::ToSchema;
 
 use super::fact::Fact;
 
+/// A category of journal records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema, ValueEnum)]
 #[value(rename_all = "verbatim")]
 pub enum Family {
+    /// State snapshots that were proposed or aborted, and database backups
     SnapshotProposed,
+    /// Completed state snapshots and their comparison between members
     SnapshotCompleted,
+    /// Cache invalidations
     CacheInvalidated,
+    /// Releases that were published, uploaded, disputed or quarantined
     ReleaseDistribution,
+    /// Changes to trust, update windows, settings, holds and scopes
     ReleasePolicy,
+    /// Progress of plans and their nodes
     UpgradeExecution,
+    /// Scheduled and completed administrator replacements
     AdminReplacement,
 }
 

@@ -15,22 +15,22 @@ use crate::scopes::RollbackPreference;
 /// How far a replacement of the cluster's CA is.
 pub const fn followed(phase: Option<Phase>) -> &'static str {
     match phase {
-        Some(Phase::Trust) => "the cluster's CA is being replaced",
-        Some(Phase::Show) => "members change to certificates of the new CA",
-        Some(Phase::Drop) => "members stop trusting the CA before",
-        None => "the cluster's CA was replaced; the one before counts nowhere",
+        Some(Phase::Trust) => "CA rotation started",
+        Some(Phase::Show) => "members are switching to certificates from the new CA",
+        Some(Phase::Drop) => "members are removing the old CA",
+        None => "CA rotation completed; the old CA is no longer trusted",
     }
 }
 
 /// A plan's new status, as people say it.
 pub fn became<'a>(from: &str, to: &'a str) -> &'a str {
     match (from, to) {
-        ("Pending", "InProgress") => "has begun",
-        (_, "InProgress") => "goes on",
-        (_, "RollingBack") => "goes back",
-        (_, "Paused") => "is paused",
-        (_, "Completed") => "is done",
-        (_, "RolledBack") => "was taken back",
+        ("Pending", "InProgress") => "started",
+        (_, "InProgress") => "resumed",
+        (_, "RollingBack") => "is rolling back",
+        (_, "Paused") => "paused",
+        (_, "Completed") => "completed",
+        (_, "RolledBack") => "was rolled back",
         (_, "Failed") => "failed",
         (_, "Cancelled") => "was cancelled",
         _ => to,
@@ -52,7 +52,7 @@ pub fn of_scope(
     let approvers: Vec<&str> = approvers.iter().map(String::as_str).collect();
     let by = match approvers.is_empty() {
         true => String::new(),
-        false => format!("; {} approve there", approvers.join(" and ")),
+        false => format!("; approvers: {}", approvers.join(" and ")),
     };
     let back = rollback.map_or_else(String::new, |rollback| format!("; {}", rollback.told()));
     format!("scope {scope}: {}{by}{back}", nodes.join(", "))
@@ -61,20 +61,20 @@ pub fn of_scope(
 /// When which releases are rolled with nobody typing it.
 pub fn scheduled(window: Option<&Window>, cohorts: &BTreeSet<String>) -> String {
     let Some(window) = window else {
-        return "releases are rolled when somebody types it".to_owned();
+        return "releases are rolled only when an operator starts a roll".to_owned();
     };
     let cohorts: Vec<&str> = cohorts.iter().map(String::as_str).collect();
     let also = match cohorts.is_empty() {
         true => String::new(),
-        false => format!("; also those for {}", cohorts.join(" and ")),
+        false => format!("; including releases for {}", cohorts.join(" and ")),
     };
-    format!("new releases are rolled by themselves: {window} (UTC){also}")
+    format!("new releases are rolled automatically: {window} (UTC){also}")
 }
 
 pub fn returns(node: &NodeName, after_ms: u64) -> String {
     match after_ms {
-        0 => format!("{node} is to return to the balancer"),
-        _ => format!("{node} is to return to the balancer in {}", told(after_ms)),
+        0 => format!("the drain of {node} ends now"),
+        _ => format!("the drain of {node} ends in {}", told(after_ms)),
     }
 }
 
@@ -83,8 +83,8 @@ pub fn created(kind: Kind, version: Option<&str>) -> String {
     match kind {
         Kind::Update => format!("to roll {}", version.unwrap_or("a release")),
         Kind::Restart => "to restart the databases".to_owned(),
-        Kind::Drain => "to take nodes out of the balancer for a while".to_owned(),
-        Kind::Rollback => "to go back".to_owned(),
+        Kind::Drain => "to drain nodes for maintenance".to_owned(),
+        Kind::Rollback => "to roll back".to_owned(),
     }
 }
 
@@ -92,7 +92,7 @@ pub fn created(kind: Kind, version: Option<&str>) -> String {
 pub fn entered(node: &NodeName, step: Step) -> Option<String> {
     match step {
         Step::Flushing | Step::BackingUp | Step::Swapping => None,
-        _ => Some(format!("{node} {}", step.doing())),
+        _ => Some(format!("{node} is {}", step.doing())),
     }
 }
 
@@ -105,9 +105,9 @@ pub fn answered(
 ) -> Option<String> {
     match (answer, &database.version) {
         ("failed", _) => None,
-        ("staged", _) => Some(format!("{node} is ready for its turn")),
-        ("returned", _) => Some(format!("{node} was put back{}", because(detail))),
-        (_, Some(version)) if database.healthy => Some(format!("{node} runs {version}")),
+        ("staged", _) => Some(format!("{node} is staged and ready")),
+        ("returned", _) => Some(format!("{node} was reverted{}", because(detail))),
+        (_, Some(version)) if database.healthy => Some(format!("{node} is running {version}")),
         _ => None,
     }
 }
@@ -117,8 +117,8 @@ pub fn turned(node: &NodeName, to: &str, detail: &Option<String>) -> Option<Stri
     let became = match to {
         "Failed" => "failed",
         "NeedsOperator" => "needs an operator",
-        "Skipped" => "is skipped",
-        "Pending" => "is tried again",
+        "Skipped" => "was skipped",
+        "Pending" => "will be retried",
         _ => return None,
     };
     Some(format!("{node} {became}{}", because(detail)))
@@ -126,9 +126,12 @@ pub fn turned(node: &NodeName, to: &str, detail: &Option<String>) -> Option<Stri
 
 pub fn invalidated(keys: &[String], epoch: u64) -> String {
     match keys {
-        [] => format!("nothing cached before epoch {epoch} is served any more"),
-        [key] => format!("{key} is served from epoch {epoch} on"),
-        keys => format!("{} keys are served from epoch {epoch} on", keys.len()),
+        [] => format!("all cache entries older than cache epoch {epoch} were invalidated"),
+        [key] => format!("cache key {key} was invalidated at cache epoch {epoch}"),
+        keys => format!(
+            "{} cache keys were invalidated at cache epoch {epoch}",
+            keys.len()
+        ),
     }
 }
 

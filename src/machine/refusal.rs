@@ -81,301 +81,302 @@ macro_rules! refusals {
 }
 
 refusals! {
-    #[error("there is no plan {plan}")]
+    #[error("plan {plan} not found")]
     UnknownPlan { plan: PlanId } = "unknown_plan", NotFound, Client,
-        "`aegis-updates plan list` shows the plans, `aegis-updates journal list --plan {plan}` one of long ago";
-    #[error("there is no node `{node}` in this cluster")]
+        "run `aegis-updates plan list` to list the plans, or `aegis-updates journal list --plan {plan}` to look up an old one";
+    #[error("node `{node}` not found in this cluster")]
     UnknownNode { node: String } = "unknown_node", NotFound, Client,
-        "`aegis-updates node list` shows the nodes";
-    #[error("the list of nodes is empty; leave it out to mean all nodes")]
+        "run `aegis-updates node list` to list the nodes";
+    #[error("the node list is empty")]
     EmptyNodes = "empty_nodes", Unprocessable, Client,
-        "leave `nodes` out to mean all nodes";
+        "name at least one node, or omit `nodes` to select all nodes";
     #[error("node {node} is not part of plan {plan}")]
     NotInPlan { plan: PlanId, node: NodeName } = "not_in_plan", NotFound, Client,
-        "`aegis-updates plan show {plan}` lists its nodes";
+        "run `aegis-updates plan show {plan}` to list its nodes";
     #[error("{url} is not allowed: {why}")]
     UrlNotAllowed { url: String, why: String, allowed: Vec<String> } = "url_not_allowed", Unprocessable, Client,
-        "serve the binary from an allowed origin; `aegis-updates cluster set --url-allow` names all that are allowed";
-    #[error("{asked} is older than {running}, which runs on {node}")]
+        "serve the release from an allowed URL, or set the full allow list with `aegis-updates cluster set --url-allow URL,URL`";
+    #[error("{asked} is older than {running}, which {node} is running")]
     Downgrade { node: NodeName, running: String, asked: String } = "downgrade", Unprocessable, Client,
-        "if the older version is meant, add --allow-downgrade";
-    #[error("{asked} can be put in place of {from} and newer, and {node} runs {running}")]
+        "to downgrade, add --allow-downgrade";
+    #[error("{asked} requires {from} or newer, but {node} is running {running}")]
     TooFar { node: NodeName, running: String, asked: String, from: String } = "too_far", Unprocessable, Client,
-        "`aegis-updates roll {from}` first";
-    #[error("node {node} is in plan {plan}, which is live")]
+        "run `aegis-updates roll {from}` first";
+    #[error("node {node} is part of active plan {plan}")]
     NodeBusy { node: NodeName, plan: PlanId } = "node_busy", Unprocessable, Client,
-        "wait for that plan, or cancel it";
-    #[error("this plan could not keep quorum: {detail}")]
+        "wait for the plan to end, or run `aegis-updates plan cancel {plan}`";
+    #[error("the plan would put quorum at risk: {detail}")]
     QuorumUnsafe { detail: String } = "quorum_unsafe", Unprocessable, Client,
-        "`--max-unavailable auto` takes as many at once as is safe";
-    #[error("{window} is too short: one node takes about {takes}")]
+        "use `--max-unavailable auto` to update as many nodes at once as is safe";
+    #[error("update window {window} is too short: one node takes about {takes}")]
     WindowTooShort { window: String, takes: String } = "window_too_short", Unprocessable, Client,
-        "give longer hours, or a shorter --soak";
-    #[error("`{gate}` cannot be overridden: it keeps the cluster serving")]
+        "use a longer --window or a shorter --soak";
+    #[error("check `{gate}` cannot be overridden because it protects availability")]
     GateNeeded { gate: Gate } = "gate_needed", Unprocessable, Client,
-        "`aegis-updates explain` says what would open it";
-    #[error("no second database could serve while a node is down")]
+        "run `aegis-updates explain` to see why the check blocks the plan";
+    #[error("no other database could serve requests while a node is down")]
     NoSecondNode = "no_second_node", Unprocessable, Client,
-        "if the database may be down for a while, add --allow-downtime";
-    #[error("adopted, and only watched until now: {}", listed(.nodes))]
+        "if downtime is acceptable, add --allow-downtime";
+    #[error("these nodes are observe-only (not armed): {}", listed(.nodes))]
     NotArmed { nodes: Vec<NodeName> } = "not_armed", Conflict, Client,
-        "`aegis-updates node arm NODE …` lets plans act on them";
-    #[error("on {node} the installed file is not the running one: {detail}")]
+        "run `aegis-updates node arm NODE` for each, so that plans can update them";
+    #[error("the installed binary on {node} differs from the running one: {detail}")]
     Drift { node: NodeName, detail: String } = "drift", Unprocessable, Client,
-        "`aegis-updates restart --nodes {node} --allow-drift` puts back the file that runs; `aegis-updates node accept {node}` lets the installed one run; --allow-drift replaces it with the release";
-    #[error("plan {plan} has not ended")]
+        "to restore the running binary, run `aegis-updates restart --nodes {node} --allow-drift`; to keep the installed one, run `aegis-updates node accept {node}`; to replace it with the release, add --allow-drift";
+    #[error("plan {plan} is still active")]
     PlanLive { plan: PlanId } = "plan_live", Conflict, Client,
-        "`aegis-updates status` says what it does, and how to end it";
-    #[error("plan {plan} is {status}, and cannot {event}")]
+        "run `aegis-updates status` to see its progress and how to end it";
+    #[error("plan {plan} is {status} and cannot {event}")]
     WrongStatus { plan: PlanId, status: String, event: String } = "wrong_status", Conflict, Client,
-        "`aegis-updates plan show {plan}` tells its status and what can be done next";
-    #[error("node {node} is {status}, and cannot {event}")]
+        "run `aegis-updates plan show {plan}` to see its status and the available actions";
+    #[error("node {node} is {status} and cannot {event}")]
     WrongNodeStatus { node: NodeName, status: String, event: String } = "wrong_node_status", Unprocessable, Client,
-        "`aegis-updates plan show` tells the status of each node";
+        "run `aegis-updates plan show PLAN` to see the status of each node";
     #[error("the cluster is not ready: {}", listed(.blocked))]
     NotReady { blocked: Vec<BlockedGate> } = "cluster_not_ready", Conflict, Client,
-        "make every gate in details green, then execute again";
-    #[error("plan {plan} needs {needed} approvals, and has {}{}", of_whom(.by), besides(.missing))]
+        "resolve the checks that block the plan, then try again";
+    #[error("plan {plan} does not have the required approvals (needs {needed}, has {}{})", of_whom(.by), besides(.missing))]
     NotApproved { plan: PlanId, needed: usize, by: Vec<String>, missing: Vec<String> } = "not_approved", Conflict, Client,
-        "somebody else types `aegis-updates plan approve {plan} --key FILE --token-file FILE`";
+        "ask an approver to run `aegis-updates plan approve {plan} --key FILE --token-file FILE`";
     /// Whoever is on a host may be one of those who approve it later.
-    #[error("others must approve an update, and nobody knows who makes this one")]
+    #[error("updates require approval, so the plan's creator must authenticate with a token")]
     MakerUnknown = "maker_unknown", Unprocessable, Member,
-        "say who you are, with `--token-file FILE`: a token by `aegis-updates token create --role operator`";
-    #[error("{needed} people could not approve an update: {found} have a key")]
+        "pass `--token-file FILE`; to create a token, run `aegis-updates token create --role operator`";
+    #[error("not enough approvers have a key (required: {needed}, found: {found})")]
     TooFewApprovers { needed: usize, found: usize } = "too_few_approvers", Unprocessable, Client,
-        "first make a token for each: `aegis-updates token create --role approver --key FILE.pub`";
-    #[error("this is no approval: {why}")]
+        "first run `aegis-updates token create --role approver --key FILE.pub` for each approver";
+    #[error("invalid approval: {why}")]
     NotAnApprover { why: String } = "not_an_approver", Forbidden, Client,
-        "an approver has a token by `aegis-updates token create --role approver --key FILE.pub`, and signs with that FILE";
+        "use a token from `aegis-updates token create --role approver --key FILE.pub`, and sign with the matching private key";
     #[error("plan {plan} is at revision {current}, not {given}")]
     RevisionMismatch { plan: PlanId, current: u64, given: u64 } = "revision_mismatch", Precondition, Client,
-        "look at the plan again and repeat with its revision";
-    #[error("plan {plan} has begun: its URL can still be edited, its SHA-256 cannot")]
+        "review the plan with `aegis-updates plan show {plan}`, then retry with its current revision";
+    #[error("plan {plan} has already started: you can edit its URL, but not its SHA-256 digest")]
     BegunWithOtherFile { plan: PlanId, version: String } = "begun_with_other_file", Conflict, Client,
-        "`aegis-updates plan supersede {plan} {version} --url URL --sha256 DIGEST` rolls the other file";
-    #[error("plan {plan} fetches no release")]
+        "to roll a different file, run `aegis-updates roll {version} --url URL --sha256 DIGEST --instead`";
+    #[error("plan {plan} does not fetch a release, so it has no URL or digest to edit")]
     NothingFetched { plan: PlanId } = "nothing_fetched", Unprocessable, Client,
-        "edit only its times";
-    #[error("no node is labelled {labels}")]
+        "edit only its timeouts";
+    #[error("no node matches the labels {labels}")]
     NoneLabelled { labels: String } = "none_labelled", Unprocessable, Client,
-        "`aegis-updates node label` shows the labels of every node";
-    #[error("a node has at most {limit} labels")]
+        "run `aegis-updates node label` to list the labels of every node";
+    #[error("a node can have at most {limit} labels")]
     TooManyLabels { limit: usize } = "too_many_labels", Unprocessable, Client,
-        "take one away, as in `aegis-updates node label NODE KEY-`";
-    #[error("token `{id}` was revoked, or is for a joiner")]
+        "remove a label with `aegis-updates node label NODE KEY-`";
+    #[error("token `{id}` cannot be rotated because it is revoked or is a join token")]
     NotRotated { id: String } = "not_rotated", Unprocessable, Client,
-        "`aegis-updates token create` makes another";
-    #[error("`{id}` is an administrator's or approver's token, and no other token may take it over")]
+        "create a new token with `aegis-updates token create --role ROLE`";
+    #[error("token `{id}` belongs to an administrator or approver, so another token cannot take it over")]
     TokenOfAnother { id: String } = "token_of_another", Forbidden, Client,
-        "type the same on a host of the cluster, without a token";
-    #[error("{limit} plans wait already")]
+        "run the same command on a cluster host, without a token";
+    #[error("too many pending plans (the limit is {limit})")]
     TooManyPending { limit: usize } = "too_many_pending", Unprocessable, Client,
-        "execute or cancel a pending plan";
-    #[error("quorum was lost in plan {plan}; say which way it should go on")]
+        "execute or cancel a pending plan; `aegis-updates plan list` lists them";
+    #[error("quorum was lost during plan {plan}, so resuming it requires a direction")]
     DirectionNeeded { plan: PlanId } = "direction_needed", Unprocessable, Client,
-        "resume with `--forward` or `--rollback`";
-    #[error("no node of plan {plan} runs its release")]
+        "run `aegis-updates plan resume {plan} --forward` or `aegis-updates plan resume {plan} --rollback`";
+    #[error("nothing to roll back: no node of plan {plan} is running its release")]
     NothingToRollBack { plan: PlanId } = "nothing_to_roll_back", Unprocessable, Client,
-        "nothing is to be done";
-    #[error("plan {plan} took {update} back")]
+        "no action is needed";
+    #[error("plan {plan} is itself the rollback of {update}")]
     TookBack { plan: PlanId, update: PlanId } = "took_back", Unprocessable, Client,
-        "to go forward again: `aegis-updates roll VERSION`";
-    #[error("plan {plan} is past its point of no return: the release before cannot read the data any more")]
+        "to roll forward again, run `aegis-updates roll VERSION`";
+    #[error("plan {plan} is past its point of no return: the previous release can no longer read the data")]
     PastNoReturn { plan: PlanId } = "past_no_return", Conflict, Client,
-        "roll a newer release: `aegis-updates roll VERSION --irreversible --instead`; or, if it was rolled with --snapshot: `aegis-updates rollback {plan} --restore`";
-    #[error("plan {later} brought the release of {plan} again: the backups of {plan} are out of date")]
+        "roll a newer release with `aegis-updates roll VERSION --irreversible --instead`; or, if the plan used --snapshot, run `aegis-updates rollback {plan} --restore`";
+    #[error("the database backups of plan {plan} are out of date because plan {later} rolled the same release again")]
     RolledAgain { plan: PlanId, later: PlanId } = "rolled_again", Conflict, Client,
-        "`aegis-updates rollback {later} --restore`";
-    #[error("the database of {node} made no backup for plan {plan}: only `roll --snapshot` has it make one")]
+        "run `aegis-updates rollback {later} --restore`";
+    #[error("{node} has no database backup for plan {plan}: only a roll with --snapshot makes one")]
     NoBackup { plan: PlanId, node: NodeName } = "no_backup", Unprocessable, Client,
-        "to go back with the data as they are: `aegis-updates rollback {plan}`; from an irreversible release only a newer one leads on";
-    #[error("this release is irreversible, and a hard fork that fails must go back: else nobody would serve")]
+        "to roll back and keep the current data, run `aegis-updates rollback {plan}`; if the release is irreversible, roll a newer one instead";
+    #[error("an irreversible release cannot be rolled as a hard fork: if it failed, no node could roll back and serve requests")]
     WayBackNeeded = "way_back_needed", Unprocessable, Client,
-        "roll it with --back-up-data, and without --irreversible";
+        "roll it with --back-up-data and without --irreversible";
+    // `settle` stores this message in the plan and the journal, so every member must produce the same bytes.
     #[error("plan {plan} cannot begin any more: it was made in epoch {made}, and a change of members, administrators or trust, or `epoch advance`, has begun epoch {now}")]
     EpochFenced { plan: PlanId, made: u64, now: u64 } = "epoch_fenced", Conflict, Client,
-        "`aegis-updates plan cancel {plan}`, then roll it anew";
-    #[error("the cluster's nodes, or what they run, have changed since the preview")]
+        "run `aegis-updates plan cancel {plan}`, then create a new plan";
+    #[error("the cluster's nodes or their binaries have changed since the preview")]
     PreviewOutdated = "preview_outdated", Precondition, Client,
-        "look at a new preview: `roll` shows one when it is typed again";
-    #[error("the host of {node} was heard a moment ago and can answer itself")]
+        "run the command again to get a new preview";
+    #[error("the host of {node} is reachable and can release the slot itself")]
     HostHeard { node: NodeName } = "host_heard", Unprocessable, Client,
-        "wait for the host's own answer; it frees the slot when the node is well";
-    #[error("the host of {node} began to act and has not answered")]
+        "wait for the host to release the slot, which it does when the node is healthy";
+    #[error("the host of {node} holds a permit and has not reported the result")]
     PermitOpen { node: NodeName } = "permit_open", Unprocessable, Client,
-        "if that host is off for certain: `aegis-updates node release-slot {node} --host-is-off --reason WHY`";
+        "if you have verified that the host is powered off, run `aegis-updates node release-slot {node} --host-is-off --reason WHY`";
     #[error("node {node} is not drained")]
     NotDrained { node: NodeName } = "not_drained", Conflict, Client,
-        "nothing is to be done; `aegis-updates status` shows how the nodes are";
-    #[error("node {node} holds no slot")]
+        "no action is needed; run `aegis-updates status` to see the state of each node";
+    #[error("node {node} does not hold a slot")]
     NoSlot { node: NodeName } = "no_slot", Unprocessable, Client,
-        "nothing is to be done";
-    #[error("the idempotency key `{key}` was used with another request")]
+        "no action is needed";
+    #[error("idempotency key `{key}` was already used for a different request")]
     KeyReused { key: String } = "idempotency_key_reused", Unprocessable, Client,
-        "use a new key for another request";
-    #[error("{limit} idempotency keys are kept already")]
+        "use a new key for each distinct request";
+    #[error("too many stored idempotency keys (the limit is {limit})")]
     RequestTableFull { limit: usize } = "request_table_full", TooMany, Client,
-        "send without a key, or wait: keys are kept for 24 hours";
-    #[error("a token `{id}` exists")]
+        "retry without a key, or wait: keys expire after 24 hours";
+    #[error("token `{id}` already exists")]
     TokenExists { id: String } = "token_exists", Unprocessable, Client,
-        "choose another id, or revoke that one";
-    #[error("there is no token `{id}`")]
+        "choose a different ID, or revoke the existing token";
+    #[error("token `{id}` not found")]
     UnknownToken { id: String } = "unknown_token", NotFound, Client,
-        "`aegis-updates token list` shows the tokens";
-    #[error("{limit} tokens exist already")]
+        "run `aegis-updates token list` to list the tokens";
+    #[error("too many tokens (the limit is {limit})")]
     TooManyTokens { limit: usize } = "too_many_tokens", Unprocessable, Client,
-        "revoke tokens that nobody uses";
-    #[error("a reason has at most {limit} characters")]
+        "revoke unused tokens with `aegis-updates token revoke ID`";
+    #[error("the reason is longer than {limit} characters")]
     ReasonTooLong { limit: usize } = "reason_too_long", Malformed, Client,
         "shorten the reason";
     #[error("a membership change is in progress")]
     MembershipChanging = "membership_changing", Unprocessable, Client,
-        "wait a moment; one change is made at a time";
-    #[error("node {node} is in hand and its host answers")]
+        "try again in a moment; only one membership change can run at a time";
+    #[error("node {node} is in progress in a plan, and its host is reachable")]
     SlotHeld { node: NodeName } = "slot_held", Unprocessable, Client,
-        "repeat this when {node} is finished; `aegis-updates status` says what that waits for";
-    #[error("the cluster would lose its quorum: {detail}")]
+        "try again when {node} is finished; run `aegis-updates status` to see its progress";
+    #[error("the cluster would lose quorum: {detail}")]
     WouldLoseQuorum { detail: String } = "would_lose_quorum", Unprocessable, Client,
-        "bring other members back first, or remove those that are lost for good";
-    #[error("the cluster has its {limit} voters")]
+        "first bring the unreachable members back, or remove those that are permanently lost";
+    #[error("the cluster already has the maximum of {limit} voters")]
     VotersFull { limit: usize } = "voters_full", Unprocessable, Client,
-        "demote a voter first; learners are updated all the same";
+        "first run `aegis-updates cluster demote NODE` for a voter; plans also update learners";
     /// It needs a newer one, or would lower it.
-    #[error("this is of cluster version {asked}, and the cluster is at version {current}")]
+    #[error("the request is for cluster version {asked}, but the cluster is at version {current}")]
     ClusterVersion { asked: version::Cluster, current: version::Cluster } = "cluster_version", Conflict, Client,
-        "`aegis-updates cluster finalize` raises it, and nothing lowers it";
+        "run `aegis-updates cluster finalize` to raise the cluster version; it cannot be lowered";
     #[error("not every member is known to support cluster version {version}: {}", listed(.members))]
     VersionUnsupported { version: version::Cluster, members: Vec<Unfit> } = "version_unsupported", Conflict, Client,
-        "start the newer daemon on the members it names";
-    #[error("the cluster trusts no release repository")]
+        "upgrade and start the daemon on the listed members";
+    #[error("the cluster has no trusted release repository")]
     NoRepository = "no_repository", Conflict, Client,
-        "`aegis-updates release trust ROOT --at URL` names one, with `--copy COPY` where no web server is reached; without one, releases are rolled only by hand, with `--url`";
-    #[error("the repository's metadata has {size} bytes, and {limit} are taken")]
+        "run `aegis-updates release trust ROOT --at URL`, and add `--copy PATH` if the cluster cannot reach the server; without a repository, roll releases manually with --url";
+    #[error("the repository metadata is too large: {size} bytes (the limit is {limit})")]
     MetadataTooLarge { size: usize, limit: usize } = "metadata_too_large", Unprocessable, Client,
-        "take old releases out of the repository";
-    #[error("{version} is not rolled: {why}")]
+        "remove old releases from the repository";
+    #[error("release {version} is quarantined: {why}")]
     Quarantined { version: String, why: String } = "quarantined", Unprocessable, Client,
-        "if it may work now: `aegis-updates release unquarantine {version} --reason WHY`, and repeat this";
-    #[error("{version} is not rolled: {why}")]
+        "if the cause is fixed, run `aegis-updates release unquarantine {version} --reason WHY` and try again";
+    #[error("release {version} cannot be rolled: {why}")]
     Revoked { version: String, why: String } = "revoked", Unprocessable, Client,
-        "roll another release: `aegis-updates release list`";
-    #[error("no release with digest {sha256} is in quarantine")]
+        "roll a different release; `aegis-updates release list` lists them";
+    #[error("no release with digest {sha256} is quarantined")]
     NotQuarantined { sha256: Digest } = "not_quarantined", NotFound, Client,
-        "see `aegis-updates release list`";
-    #[error("nothing is changed while snapshot {snapshot} is taken")]
+        "run `aegis-updates release list` to list the releases";
+    #[error("changes are blocked while state snapshot {snapshot} is in progress")]
     WriterFenced { snapshot: SnapshotId } = "writer_fenced", Locked, Client,
-        "try again in a moment; it takes ten seconds at most";
-    #[error("there is no snapshot {snapshot}")]
+        "try again in a moment; a state snapshot blocks changes for at most 10 seconds";
+    #[error("state snapshot {snapshot} not found")]
     UnknownSnapshot { snapshot: SnapshotId } = "unknown_snapshot", NotFound, Client,
-        "`aegis-updates snapshot list` shows the snapshots";
-    #[error("no snapshot proves that all of the journal is in this export")]
+        "run `aegis-updates snapshot list` to list the state snapshots";
+    #[error("no state snapshot confirms that this journal export is complete")]
     NotExported = "not_exported", Unprocessable, Client,
-        "`aegis-updates snapshot propose`, then export the journal anew";
-    #[error("this cluster has plans, snapshots or releases of its own already")]
+        "run `aegis-updates snapshot propose`, then export the journal again";
+    #[error("this cluster already has its own plans, state snapshots or releases")]
     NotNew = "not_new", Conflict, Client,
-        "restore into a new one, as soon as `aegis-updates cluster init` and `serve` have made it";
-    #[error("these are no records of a cluster: {why}")]
+        "restore into a new cluster, right after you run `aegis-updates cluster init` and start its daemon";
+    #[error("invalid cluster-state backup: {why}")]
     NoRecords { why: String } = "no_records", Unprocessable, Client,
-        "give the file that `aegis-updates cluster backup` wrote";
-    #[error("`{id}` is no administrator's token, or a good one no more")]
+        "use a file written by `aegis-updates cluster backup`";
+    #[error("`{id}` is not a valid administrator token")]
     NoAdmin { id: String } = "no_admin", Unprocessable, Client,
-        "`aegis-updates token list` shows who is administrator";
-    #[error("{needed} approvers must sign that {new} takes the place of {old}; good signatures: {}", if .by.is_empty() { "none".to_owned() } else { listed(.by) })]
+        "run `aegis-updates token list` to find the administrators";
+    #[error("not enough approvers signed the replacement of {old} with {new} (needs {needed}); valid signatures: {}", if .by.is_empty() { "none".to_owned() } else { listed(.by) })]
     TooFewSignatures { old: String, new: String, needed: usize, by: Vec<String> } = "too_few_signatures", Forbidden, Client,
-        "each types `aegis-updates admin sign {old} --with {new} --key FILE`, with the same `--at-epoch` as here if there is one; then `admin replace` takes what that prints";
-    #[error("held up by somebody else: {}", listed(.by))]
+        "ask each approver to run `aegis-updates admin sign {old} --with {new} --key FILE`, with the same --at-epoch if you use one; then pass each output with --signature";
+    #[error("rolls are on hold by other operators: {}", listed(.by))]
     HeldByOthers { by: Vec<String> } = "held_by_others", Conflict, Client,
-        "ask them, or end it with `aegis-updates cluster release-hold --of NAME` or `--all`";
-    #[error("there is no scope {scope}")]
+        "ask them to release their holds, or run `aegis-updates cluster release-hold --of NAME` (or --all)";
+    #[error("scope {scope} not found")]
     UnknownScope { scope: NodeName } = "unknown_scope", NotFound, Client,
-        "`aegis-updates scope list` shows the scopes";
-    #[error("`{id}` is no token with a key, by which somebody could approve")]
+        "run `aegis-updates scope list` to list the scopes";
+    #[error("`{id}` is not a token with an approval key")]
     NoApproverToken { id: String } = "no_approver_token", Unprocessable, Client,
-        "`aegis-updates token create --id {id} --role approver --key FILE.pub` makes one";
-    #[error("epoch {epoch} is not after {newest}, which has a snapshot")]
+        "create one with `aegis-updates token create --id {id} --role approver --key FILE.pub`";
+    #[error("snapshot epoch {epoch} must be later than {newest}, which already has a state snapshot")]
     OldEpoch { epoch: u64, newest: u64 } = "old_epoch", Unprocessable, Client,
-        "leave it out to mean the next";
-    #[error("{limit} snapshots wait already")]
+        "omit --epoch to use the next snapshot epoch";
+    #[error("too many pending state snapshots (the limit is {limit})")]
     TooManySnapshots { limit: usize } = "too_many_snapshots", Unprocessable, Client,
-        "`aegis-updates snapshot list` shows them; `aegis-updates snapshot abort ID` drops one";
-    #[error("the cluster's CA is not replaced: {why}")]
+        "list them with `aegis-updates snapshot list`, and abort one with `aegis-updates snapshot abort ID`";
+    #[error("failed to rotate the cluster's CA: {why}")]
     CaNotReplaced { why: String } = "ca_not_replaced", Unprocessable, Client,
-        "correct that and repeat it; the CA in force stays";
+        "fix the cause and try again; the current CA remains in use";
 
-    #[error("this cluster has not been formed")]
+    #[error("the cluster has not been initialized")]
     NotFormed = "not_formed", Conflict, Member,
-        "run `aegis-updates cluster init` on one host; just after it, try again in a moment";
-    #[error("this cluster has been formed already")]
+        "run `aegis-updates cluster init` on one host; if you just did, try again in a moment";
+    #[error("the cluster is already initialized")]
     AlreadyFormed = "already_formed", Conflict, Member,
         "join it with a token from `aegis-updates cluster join-token`";
-    #[error("the join token is unknown, used, expired or revoked")]
+    #[error("the join token is unknown, already used, expired or revoked")]
     BadJoinToken = "bad_join_token", Forbidden, Member,
-        "make a new one with `aegis-updates cluster join-token`";
-    #[error("a node named {node} is a member already")]
+        "create a new one with `aegis-updates cluster join-token`";
+    #[error("a node named {node} is already a member")]
     NameTaken { node: NodeName } = "name_taken", Conflict, Member,
-        "choose another name; or was this host set up anew? First `aegis-updates cluster remove NODE` at another member";
-    #[error("{address} is told by node {node} already")]
+        "choose a different name; if this host was reinstalled, first run `aegis-updates cluster remove {node}` on another member";
+    #[error("address {address} is already advertised by node {node}")]
     AddressTaken { node: NodeName, address: String } = "address_taken", Conflict, Member,
-        "set database.address_advertised, or listen.members_advertised, to an address of this host";
-    #[error("the cluster has its {limit} nodes")]
+        "set database.address_advertised or listen.members_advertised to an address of this host";
+    #[error("the cluster already has the maximum of {limit} nodes")]
     TooManyNodes { limit: usize } = "too_many_nodes", Unprocessable, Member,
-        "remove nodes that are gone";
-    #[error("node {node} is at generation {newest}")]
+        "remove unused nodes with `aegis-updates cluster remove NODE`";
+    #[error("stale generation: node {node} is at generation {newest}")]
     StaleGeneration { node: NodeName, newest: String } = "stale_generation", Conflict, Member,
-        "the host looks at its newest intent and goes on by itself";
-    #[error("a newer report of {node} was recorded")]
+        "no action is needed; the host continues from its latest intent";
+    #[error("stale report: a newer report from {node} is already recorded")]
     StaleReport { node: NodeName } = "stale_report", Conflict, Member,
-        "the host looks at its newest intent and goes on by itself";
-    #[error("only the host of {node} speaks for it")]
+        "no action is needed; the host continues from its latest intent";
+    #[error("only the host of {node} can report for that node")]
     ForeignReport { node: NodeName } = "foreign_report", Forbidden, Member,
-        "the host looks at its newest intent and goes on by itself";
-    #[error("{node} answered this generation; it gets no more permits")]
+        "no action is needed; the host continues from its latest intent";
+    #[error("{node} already reported a result for this generation and cannot get another permit")]
     PermitAnswered { node: NodeName } = "permit_answered", Conflict, Member,
-        "the host looks at its newest intent and goes on by itself";
+        "no action is needed; the host continues from its latest intent";
     #[error("{node} has no drain permit for this generation")]
     PermitOutOfOrder { node: NodeName } = "permit_out_of_order", Conflict, Member,
-        "the host looks at its newest intent and goes on by itself";
-    #[error("this attempt of {node} is in the log")]
+        "no action is needed; the host continues from its latest intent";
+    #[error("this permit attempt by {node} is already in the Raft log")]
     PermitRepeated { node: NodeName } = "permit_repeated", Conflict, Member,
-        "the host looks at its newest intent and goes on by itself";
-    #[error("plan {plan} is not going this way now")]
+        "no action is needed; the host continues from its latest intent";
+    #[error("plan {plan} is not currently running in this direction")]
     PlanNotInProgress { plan: PlanId } = "plan_not_in_progress", Conflict, Member,
-        "the host looks at its newest intent and goes on by itself";
-    #[error("{node} waits for {behind}: all stop before the first one starts")]
+        "no action is needed; the host continues from its latest intent";
+    #[error("{node} is waiting for {behind}: every node must stop before the first one starts")]
     NotInStep { node: NodeName, behind: NodeName } = "not_in_step", Conflict, Member,
-        "the host asks again by itself";
-    #[error("{node} was granted by an earlier leader")]
+        "no action is needed; the host retries automatically";
+    #[error("the grant for {node} was issued by a previous leader")]
     GrantOfOldTerm { node: NodeName } = "grant_of_old_term", Conflict, Member,
-        "the host looks at its newest intent and goes on by itself";
-    #[error("{node} was granted too long ago")]
+        "no action is needed; the host continues from its latest intent";
+    #[error("the grant for {node} has expired")]
     GrantTooOld { node: NodeName } = "grant_too_old", Conflict, Member,
-        "the host looks at its newest intent and goes on by itself";
+        "no action is needed; the host continues from its latest intent";
 
-    #[error("the term's opening entry is not applied")]
+    #[error("the first entry of the leader's term has not been applied yet")]
     TermNotOpen = "term_not_open", Unavailable, Leader,
-        "try again in a second; a leader is taking over";
-    #[error("the term was opened")]
+        "try again in a second; a new leader is taking over";
+    #[error("the leader's term is already open")]
     TermAlreadyOpen = "term_already_open", Unavailable, Leader,
-        "try again in a second; a leader is taking over";
-    #[error("only the term's leader proposes this")]
+        "try again in a second; a new leader is taking over";
+    #[error("only the leader of the current term can propose this command")]
     NotTheLeader = "not_the_leader", Unavailable, Leader,
-        "try again in a second; a leader is taking over";
-    #[error("the token {id} was revoked while this request was on its way")]
+        "try again in a second; a new leader is taking over";
+    #[error("token {id} was revoked while the request was in flight")]
     TokenRevoked { id: String } = "token_revoked", Forbidden, Leader,
         "use another token";
-    #[error("decided on older state: {detail}")]
+    #[error("the decision was based on stale cluster state: {detail}")]
     StaleDecision { detail: String } = "stale_decision", Conflict, Leader,
-        "the leader decides anew by itself";
-    #[error("a gate is shut: {blocked}")]
+        "no action is needed; the leader retries automatically";
+    #[error("a check blocks the plan: {blocked}")]
     GateShut { blocked: BlockedGate } = "gate_shut", Conflict, Leader,
-        "the leader decides anew by itself";
-    #[error("no membership change was opened")]
+        "no action is needed; the leader retries automatically";
+    #[error("no membership change is in progress")]
     MembershipNotOpen = "membership_not_open", Conflict, Leader,
         "start the change again";
-    #[error("the machine met a state that must not be: {detail}")]
+    #[error("internal error: the cluster state is inconsistent: {detail}")]
     Internal { detail: String } = "internal", Internal, Leader,
-        "plans are paused; report this with the journal around it";
+        "active plans are paused; report this bug and include the output of `aegis-updates journal list`";
 }
 
 fn listed(all: &[impl ToString]) -> String {
@@ -394,13 +395,13 @@ fn besides(names: &[String]) -> String {
 fn of_whom(names: &[String]) -> String {
     match names.is_empty() {
         true => "none".to_owned(),
-        false => format!("{}: {}", names.len(), names.join(", ")),
+        false => format!("{} from {}", names.len(), names.join(", ")),
     }
 }
 
 fn known(supports: &Option<version::Supported>) -> String {
     match supports {
         Some(supports) => format!("supports {supports}"),
-        None => "was not heard lately".to_owned(),
+        None => "has not reported recently".to_owned(),
     }
 }

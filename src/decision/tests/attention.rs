@@ -46,7 +46,7 @@ fn runs(table: &mut Table, number: u64, version: &str, digest: &[u8]) {
 /// Three gates were shown, and all of them meant that another node was first.
 #[test]
 fn explain_running_names_the_node_at_work_and_no_gate() {
-    assert_eq!(only(&at_work(Step::Restarting)).detail, "n2 restarts");
+    assert_eq!(only(&at_work(Step::Restarting)).detail, "n2 is restarting");
 }
 
 /// "The binary is being staged", for two minutes, of a host whose daemon was dead.
@@ -56,7 +56,7 @@ fn explain_silent_says_since_when_and_what_follows() {
     table.silence(2, 120_000);
     let wait = only(&table);
     assert_eq!((wait.for_ms, wait.left_ms), (Some(120_000), Some(180_000)));
-    assert_eq!(wait.next.as_deref(), Some("the plan is paused"));
+    assert_eq!(wait.next.as_deref(), Some("the plan pauses"));
     assert!(commands(&wait).contains(&"aegis-updates cluster remove n2"));
 }
 
@@ -86,13 +86,13 @@ fn explain_sick_has_the_last_answer_and_when_it_goes_back() {
     assert!(wait.detail.ends_with("not healthy yet: it answered 503"));
     assert_eq!(
         wait.next.as_deref(),
-        Some("it goes back to 1.0.0, unless that ends before")
+        Some("the node is rolled back to 1.0.0, unless it recovers first")
     );
     assert_eq!(wait.left_ms, Some(120_000));
     table.plan().strategy.on_node_failure = OnNodeFailure::Pause;
     let next = only(&table).next.unwrap();
     assert!(
-        next.starts_with("the plan pauses and waits for you"),
+        next.starts_with("the plan pauses for an operator"),
         "{next}"
     );
 }
@@ -192,8 +192,8 @@ fn resume_forward_is_no_word_of_a_plan_that_leads_back() {
         });
     }
     let wait = only(&table);
-    assert!(wait.detail.starts_with("the way back to 1.0.0 is paused"));
-    assert_eq!(wait.help[0].when, "to go on to 1.0.0");
+    assert!(wait.detail.starts_with("the rollback to 1.0.0 is paused"));
+    assert_eq!(wait.help[0].when, "to continue to 1.0.0");
     assert_eq!(commands(&wait), ["aegis-updates plan resume p-1"]);
 }
 

@@ -95,7 +95,7 @@ fn what_its_signers_advise_counts_for_what_nobody_types() {
     let waits = explain(&table.state, &table.view);
     let released = waits.iter().find(|wait| wait.code == "released").unwrap();
     let next = released.next.as_ref().unwrap();
-    assert!(next.ends_with("advises to wait another 2 h"), "{next}");
+    assert!(next.ends_with("advises waiting another 2 h"), "{next}");
     advise(&mut table, None, Some(NOW));
     assert!(begins(&table));
 }
@@ -166,10 +166,13 @@ fn what_will_keep_it_from_being_rolled_is_said_before() {
     let mut table = quiet(Some("wed 12:00-13:00"));
     assert_eq!(
         next(&table),
-        "it is rolled by itself: wed 12:00-13:00 (UTC)"
+        "it will be rolled automatically: wed 12:00-13:00 (UTC)"
     );
     table.sicken(2, 1_000);
-    assert_eq!(next(&table), "it is not rolled by itself: n2 is not well");
+    assert_eq!(
+        next(&table),
+        "it will not be rolled automatically: n2 is unhealthy, out of rotation or was changed externally"
+    );
 }
 
 #[test]
@@ -181,7 +184,7 @@ fn who_asks_hears_that_it_is_out() {
     };
     let table = quiet(Some("sat,sun 02:00-04:00"));
     let (detail, next, command) = said(&table).unwrap();
-    assert_eq!(detail, "1.2.0 is out");
+    assert_eq!(detail, "release 1.2.0 is available");
     assert!(next.unwrap().ends_with("sat,sun 02:00-04:00 (UTC)"));
     assert_eq!(command, "aegis-updates roll 1.2.0");
     let mut table = quiet(None);

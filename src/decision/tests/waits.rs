@@ -71,7 +71,10 @@ fn a_gate_that_counts_voters_names_the_nodes_that_are_behind() {
         (wait.code.as_str(), wait.subject.as_deref()),
         ("gate_members", Some("n2"))
     );
-    assert!(wait.detail.ends_with("behind or silent: n3"), "{wait:?}");
+    assert!(
+        wait.detail.ends_with("lagging or unreachable: n3"),
+        "{wait:?}"
+    );
 }
 
 #[test]
