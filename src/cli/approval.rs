@@ -28,7 +28,7 @@ pub async fn approve(session: &Session, id: &str, key: &Path) -> Done {
     let Cluster { cluster, .. } = session.client.get("/cluster").await?;
     let release = release(&plan).ok_or_else(|| {
         Failure::usage(format!(
-            "plan {id} leads back: that needs nobody's approval"
+            "plan {id} does not need approval: only updates can be approved"
         ))
     })?;
     let nodes = match &plan.asked_nodes {
@@ -37,7 +37,7 @@ pub async fn approve(session: &Session, id: &str, key: &Path) -> Done {
             .map(ToString::to_string)
             .collect::<Vec<_>>()
             .join(", "),
-        None => "every node".to_owned(),
+        None => "all nodes".to_owned(),
     };
     let Release {
         version,
@@ -53,13 +53,13 @@ pub async fn approve(session: &Session, id: &str, key: &Path) -> Done {
     let running: BTreeSet<&str> = running.collect();
     let running = running.into_iter().collect::<Vec<_>>().join(" and ");
     note!(
-        "{}, by {}: {running} → {version} on {nodes}",
+        "{}, created by {}: {running} → {version} on {nodes}",
         plan.id,
         plan.creator
     );
     note!("  from {url}\n  sha256 {sha256}");
     note_risks(&plan);
-    confirm::agree(session, "Approve it?")?;
+    confirm::agree(session, "Approve this plan?")?;
     let message = statement(
         &cluster,
         plan.id,
@@ -77,8 +77,8 @@ pub async fn approve(session: &Session, id: &str, key: &Path) -> Done {
     if let Written::Whole(plan) = answer.plan {
         let (given, needed) = (plan.approved_by.len(), plan.approvals_needed);
         match given < needed || !plan.approvals_missing.is_empty() {
-            true => note!("approved; it has {given} of {needed} approvals"),
-            false => note!("approved; {} can begin it now", plan.creator),
+            true => note!("approved; the plan has {given} of {needed} required approvals"),
+            false => note!("approved; {} can now start the plan", plan.creator),
         }
     }
     Ok(Exit::Reached)
@@ -87,10 +87,10 @@ pub async fn approve(session: &Session, id: &str, key: &Path) -> Done {
 /// Prints what an approver should know besides the release.
 fn note_risks(plan: &Plan) {
     if plan.strategy.hard_fork {
-        note!("  a hard fork: nobody is served for a moment");
+        note!("  hard fork: all nodes stop at once, which causes downtime");
     }
     if plan.point_of_no_return.is_some() {
-        note!("  irreversible: once the first node restarts, there is no way back");
+        note!("  irreversible: it cannot be rolled back once the first node restarts");
     }
     for line in plan.data_policy.iter().flat_map(|policy| policy.lines()) {
         note!("  data checks: {line}");
@@ -118,13 +118,15 @@ pub async fn awaited(
 ) -> Result<bool, Failure> {
     note!("{}\n  {}", refused.body.error, refused.body.remedy);
     let later = || {
-        note!("it stays: `aegis-updates plan execute {id}` begins it once it is approved");
+        note!(
+            "{id} is still pending. Once it is approved, start it with `aegis-updates plan execute {id}`"
+        );
         Ok(false)
     };
     if detach {
         return later();
     }
-    note!("waiting for that; Ctrl-C leaves it as it is");
+    note!("waiting for approval; press Ctrl-C to stop waiting and leave the plan pending");
     let time_is_up = async {
         match session.globals.timeout {
             Some(timeout) => sleep(timeout.as_duration()).await,
@@ -144,7 +146,7 @@ async fn approved(session: &Session, id: &str) -> Result<(), Failure> {
         let shown: ShownPlan = session.client.get(&format!("/plans/{id}")).await?;
         let plan = shown.plan;
         for name in plan.approved_by.iter().filter(|name| !told.contains(name)) {
-            note!("{name} approved it");
+            note!("approved by {name}");
         }
         // Whoever approved it may have begun it.
         let has_all = plan.approved_by.len() >= plan.approvals_needed;

@@ -26,7 +26,7 @@ pub async fn can_stop(session: &Session, node: &str, waits: bool) -> Done {
         let why = match against(session, node).await {
             Ok(None) => {
                 note!(
-                    "the others can do without {node} now, but not without one more: stop one host after the other"
+                    "{node} can be stopped now. Stop only one host at a time, and check again before the next"
                 );
                 return Ok(Exit::Reached);
             }
@@ -39,7 +39,7 @@ pub async fn can_stop(session: &Session, node: &str, waits: bool) -> Done {
             Err(error) if waits && may_pass(&error) => error.to_string(),
             Err(error) => return Err(error.into()),
         };
-        let why = format!("{node} must not be stopped now\n  {why}");
+        let why = format!("{node} cannot be stopped safely now\n  {why}");
         if told.as_ref() != Some(&why) {
             note!("{why}");
         }

@@ -9,14 +9,14 @@ use crate::plans::spec::Kind;
 
 #[derive(Debug, Args)]
 pub struct Chosen {
-    /// Nodes; all where absent
-    #[arg(long, value_delimiter = ',')]
+    /// Select these nodes, separated by commas [default: all]
+    #[arg(long, value_delimiter = ',', value_name = "NODE")]
     nodes: Option<Vec<String>>,
-    /// The nodes of this scope
-    #[arg(long, conflicts_with = "nodes")]
+    /// Select the nodes of this scope
+    #[arg(long, conflicts_with = "nodes", value_name = "NAME")]
     pub scope: Option<NodeName>,
-    /// Only the nodes that have each of these labels, as in role=replica,zone=east
-    #[arg(long, value_delimiter = ',')]
+    /// Select nodes that have all these labels, such as role=replica,zone=east
+    #[arg(long, value_delimiter = ',', value_name = "KEY=VALUE")]
     labels: Vec<Label>,
 }
 

@@ -33,12 +33,12 @@ pub fn typed(yes: bool, what: &str, name: &str) -> Result<(), Failure> {
     if yes {
         return Ok(());
     }
-    let question = format!("{what}\nType the cluster's name ({name}) to go on: ");
+    let question = format!("{what}\nType the cluster name ({name}) to confirm: ");
     if answer(&question)? == name && !name.is_empty() {
         return Ok(());
     }
     Err(Failure::NotConfirmed(
-        "that is not the cluster's name".to_owned(),
+        "the name that you entered does not match the cluster name".to_owned(),
     ))
 }
 
@@ -54,7 +54,7 @@ fn there_is_a_terminal() -> Result<(), Failure> {
     if std::io::stdin().is_terminal() {
         return Ok(());
     }
-    let why = "there is no terminal to ask at; add `--yes`";
+    let why = "cannot ask for confirmation without a terminal; add `--yes` to proceed";
     Err(Failure::NotConfirmed(why.to_owned()))
 }
 
@@ -65,6 +65,8 @@ fn answer(question: &str) -> Result<String, Failure> {
     let _ = write!(std::io::stderr(), "{question}");
     let mut line = String::new();
     let read = std::io::stdin().read_line(&mut line);
-    read.map_err(|error| Failure::NotConfirmed(format!("no answer could be read: {error}")))?;
+    read.map_err(|error| {
+        Failure::NotConfirmed(format!("failed to read the confirmation: {error}"))
+    })?;
     Ok(line.trim().to_owned())
 }

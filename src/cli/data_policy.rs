@@ -14,11 +14,15 @@ use crate::plans::data_policy::REPLICATED_WRITES;
 
 #[derive(Debug, Clone, Default, Args)]
 pub struct DataArgs {
-    /// Proceed even if data in these models would be lost: sql, keys, documents, timeseries, graph, vault or
-    /// replicated-writes
+    /// Proceed even if data in these models would be lost
+    ///
+    /// Takes a comma-separated list of sql, keys, documents, timeseries, graph, vault and
+    /// replicated-writes.
     #[arg(long, value_name = "MODEL", value_delimiter = ',')]
     accept_loss: Vec<String>,
-    /// Do not try the binary on a copy of the data first. Each node is still checked after its restart
+    /// Skip the rehearsal of the binary on a copy of each node's data
+    ///
+    /// Each node's data is still checked after its restart.
     #[arg(long)]
     skip_rehearsal: bool,
 }

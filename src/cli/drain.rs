@@ -30,11 +30,17 @@ const CONFLICT: u16 = 409;
 
 #[derive(Debug, Args)]
 pub struct DrainArgs {
+    /// Node to drain
     node: String,
-    /// It returns by itself after that; for a node that is drained already, from now on
-    #[arg(long = "for", value_name = "TIME", default_value = "2h")]
+    /// Return the node to rotation automatically after this long
+    ///
+    /// If the node is already drained, the time counts from now.
+    #[arg(long = "for", default_value = "2h", value_name = "DURATION")]
     lasts: Millis,
-    /// For scripts, with --yes: wait until the others can do without it. Of several that ask at once one gets it
+    /// Wait until the cluster can tolerate losing the node (requires --yes)
+    ///
+    /// Intended for scripts. If several hosts request a drain at once, one gets it and the others
+    /// keep waiting.
     #[arg(long)]
     wait: bool,
     #[command(flatten)]
@@ -43,7 +49,7 @@ pub struct DrainArgs {
 
 pub async fn drain(session: &Session, args: DrainArgs) -> Done {
     if session.globals.reason.is_none() {
-        let what = "say why, with --reason: whoever finds the node out of service reads it";
+        let what = "draining a node requires `--reason TEXT`, which tells other operators why it is out of rotation";
         return Err(Failure::usage(what));
     }
     let (node, lasts) = (args.node, args.lasts);
@@ -52,10 +58,7 @@ pub async fn drain(session: &Session, args: DrainArgs) -> Done {
         let path = format!("/nodes/{node}/undrain");
         let after = Some(lasts.to_string());
         let _: PlanWritten = session.client.post(&path, &Undrain { after }).await?;
-        note!(
-            "{node} stays out of the balancer for another {}",
-            told(lasts.0)
-        );
+        note!("{node} will stay drained for another {}", told(lasts.0));
         return Ok(Exit::Reached);
     }
     let body = asked(&node, lasts, given(&args.strategy));
@@ -64,7 +67,9 @@ pub async fn drain(session: &Session, args: DrainArgs) -> Done {
         return carry_out(session, body, false, told).await;
     }
     if !session.globals.yes {
-        return Err(Failure::usage("`--wait` is for scripts: add `--yes`"));
+        return Err(Failure::usage(
+            "`--wait` cannot ask for confirmation; add `--yes`",
+        ));
     }
     // Nobody waits for a node that there is not.
     let _: ShownNode = session.client.get(&format!("/nodes/{node}")).await?;
@@ -108,9 +113,9 @@ fn previewed(preview: &Preview, node: &str, lasts: Millis) -> Result<String, Str
     let red = problems(preview);
     if !red.is_empty() {
         let why = red.join("\n  ");
-        return Err(format!("{node} cannot leave the balancer now\n  {why}"));
+        return Err(format!("{node} cannot be drained now\n  {why}"));
     }
-    let way = format!("{node} leaves the balancer for up to {}", told(lasts.0));
+    let way = format!("Drain {node} for up to {}", told(lasts.0));
     Ok(with_cautions(way, &preview.cautions))
 }
 
@@ -139,9 +144,9 @@ pub fn receipt(plan: &Plan) -> Vec<String> {
     );
     vec![
         format!(
-            "{names} is out of the balancer, and its database runs on. You can reboot the host now."
+            "{names} is drained and its database is still running. You can reboot the host now."
         ),
-        format!("It returns by itself in {left}. To have it back before that:"),
+        format!("It returns to rotation automatically in {left}. To return it sooner, run:"),
         format!("    aegis-updates node undrain {names}"),
     ]
 }

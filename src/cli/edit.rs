@@ -19,13 +19,17 @@ use crate::journal::record::who;
 
 #[derive(Debug, Args)]
 pub struct EditArgs {
-    /// The live one where absent
+    /// Plan to edit [default: the active plan]
     plan: Option<String>,
-    /// Another place of the same file; hosts that still fetch it begin anew there
+    /// Download the same release from this URL instead
+    ///
+    /// Hosts that are still downloading start again from the new URL.
     #[arg(long)]
     url: Option<String>,
-    /// Of another file, until the plan is executed; it is your plan from then on
-    #[arg(long)]
+    /// Switch to the file with this SHA-256 digest (pending plans only)
+    ///
+    /// You become the plan's creator.
+    #[arg(long, value_name = "DIGEST")]
     sha256: Option<String>,
     #[command(flatten)]
     deadlines: DeadlineArgs,
@@ -67,7 +71,8 @@ pub async fn edit(session: &Session, args: EditArgs) -> Done {
         sha256: args.sha256,
     };
     if body.deadlines.is_none() && body.binary_url.is_none() && body.sha256.is_none() {
-        let what = "say what is to change, as in `--url URL` or `--verify-deadline 10m`";
+        let what =
+            "nothing to edit: specify a change, such as `--url URL` or `--verify-deadline 10m`";
         return Err(Failure::usage(what));
     }
     let path = format!("/plans/{}", plan::meant(session, args.plan).await?);
@@ -78,7 +83,7 @@ pub async fn edit(session: &Session, args: EditArgs) -> Done {
     if let Ok(Revisions { edits, .. }) = session.client.get(&revisions).await {
         match edits.last().filter(|edit| edit.revision > before.revision) {
             Some(edit) => note!("edited: {}", edit.changes.join(", ")),
-            None => note!("it was so already"),
+            None => note!("no change: the plan already has these settings"),
         }
     }
     match &answer.plan {
@@ -95,7 +100,7 @@ pub async fn edits(session: &Session, id: &str) -> Done {
     let path = format!("/plans/{id}/revisions");
     let answer: Revisions = session.client.get(&path).await?;
     match session.globals.output {
-        Format::Table if answer.edits.is_empty() => note!("{id} is as it was made"),
+        Format::Table if answer.edits.is_empty() => note!("{id} has not been edited"),
         format => output::rows(format, &answer, &answer.edits, EDITS),
     }
     output::note_age(answer.stale_ms);
@@ -115,7 +120,9 @@ pub async fn compare(session: &Session, plans: [&str; 2]) -> Done {
     let differences: &Vec<_> = &compared.filter(|one| one.first != one.second).collect();
     let whole = Differences { plans, differences };
     match session.globals.output {
-        Format::Table if differences.is_empty() => note!("both ask for the same"),
+        Format::Table if differences.is_empty() => {
+            note!("the plans have the same release, nodes and options")
+        }
         format => output::rows(format, &whole, differences, DIFFERENCES),
     }
     Ok(Exit::Reached)

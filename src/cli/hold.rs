@@ -12,18 +12,21 @@ use crate::base::text::few;
 
 #[derive(Debug, Subcommand)]
 pub enum HoldVerb {
-    /// Have nothing rolled for a while; why stands in --reason. The way back stays open
+    /// Block rolls for a period of time (requires --reason)
+    ///
+    /// Rollbacks are still allowed. The hold ends after --for, or when you run `aegis-updates
+    /// cluster release-hold`.
     Hold {
-        /// As in 2h
-        #[arg(long = "for", value_name = "TIME", default_value = "8h")]
+        /// End the hold automatically after this long, such as 2h
+        #[arg(long = "for", default_value = "8h", value_name = "DURATION")]
         lasts: Millis,
     },
-    /// Let releases be rolled again
+    /// Release your hold so that rolls can proceed
     ReleaseHold {
-        /// Also what others hold up
+        /// Release every hold, including those of other operators
         #[arg(long)]
         all: bool,
-        /// Only what this colleague holds up
+        /// Release only this operator's hold
         #[arg(long, value_name = "NAME", conflicts_with = "all")]
         of: Option<String>,
     },
@@ -34,12 +37,14 @@ pub async fn run(session: &Session, verb: HoldVerb) -> Result<(), Failure> {
     match verb {
         HoldVerb::Hold { lasts } => {
             if session.globals.reason.is_none() {
-                let what = "say why, with --reason: whoever wants to roll something reads it";
+                let what = "a hold requires `--reason TEXT`, which tells other operators why rolls are blocked";
                 return Err(Failure::usage(what));
             }
             let ttl = lasts.to_string();
             client.post::<api::Done>("/holds", &Hold { ttl }).await?;
-            note!("nothing is rolled for {lasts}; `aegis-updates cluster release-hold` ends that");
+            note!(
+                "rolls are on hold for {lasts}. To end the hold sooner, run `aegis-updates cluster release-hold`"
+            );
         }
         HoldVerb::ReleaseHold { all, of } => release(session, all, of).await?,
     }
@@ -58,12 +63,9 @@ async fn release(session: &Session, all: bool, of: Option<String>) -> Result<(),
     let Holds { holds, .. } = client.get("/holds").await?;
     let others: Vec<&str> = holds.iter().map(|hold| hold.id.as_str()).collect();
     match (done.changed, others.is_empty()) {
-        (true, true) => note!("releases may be rolled again"),
-        (false, true) => note!("nothing was on hold"),
-        (true, false) => note!(
-            "that hold has ended; rolls are still held by {}",
-            few(&others)
-        ),
+        (true, true) => note!("hold released; rolls are allowed again"),
+        (false, true) => note!("no hold is active"),
+        (true, false) => note!("hold released; rolls are still held by {}", few(&others)),
         (false, false) => {
             let (of, others) = (of.unwrap_or_default(), few(&others));
             return Err(Failure::NotConfirmed(format!(

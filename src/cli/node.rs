@@ -17,65 +17,103 @@ use crate::api::{self, Nothing};
 
 #[derive(Debug, Subcommand)]
 pub enum Verbs {
-    /// Nodes
+    /// Inspect, drain and manage nodes
     #[command(subcommand)]
     Node(NodeVerb),
 }
 
 #[derive(Debug, Subcommand)]
 pub enum NodeVerb {
-    /// Every node with its version and health
+    /// List the nodes with their versions and health
     List,
-    /// All that is known of one node
-    Show { node: String },
-    /// Say what a node is, for `roll --labels`; without LABELS: show them, of every node where none is named
+    /// Show the details of a node
+    Show {
+        /// Node to show
+        node: String,
+    },
+    /// Show, set or remove node labels
+    ///
+    /// Labels select nodes in `roll --labels`. Without LABELS, shows the node's labels.
     Label {
+        /// Node to show or label [default: show all nodes]
         node: Option<String>,
-        /// role=replica sets one, role- takes it away
+        /// Labels to change: KEY=VALUE sets a label and KEY- removes it
         labels: Vec<String>,
     },
-    /// The last lines of its database's log
+    /// Show the end of a node's database log
     Logs {
+        /// Node whose log to show
         node: String,
-        /// How many; up to 1000
-        #[arg(long, default_value_t = 50)]
+        /// Show this many lines, up to 1000
+        #[arg(long, default_value_t = 50, value_name = "N")]
         lines: usize,
     },
-    /// Give a failed or skipped node of a plan another try, and let the plan go on
+    /// Retry a failed or skipped node and resume its plan
     Retry {
+        /// Node to retry
         node: String,
-        /// The live plan, else the newest, where absent
+        /// Retry the node in this plan [default: the active plan, or else the newest]
         #[arg(long)]
         plan: Option<String>,
     },
-    /// End a plan's interest in a node
+    /// Skip a node in the current plan
+    ///
+    /// The plan continues without the node, which stays on the release that it runs now, even if it
+    /// is unhealthy.
     Skip {
+        /// Node to skip
         node: String,
-        /// The live plan, else the newest, where absent
+        /// Skip the node in this plan [default: the active plan, or else the newest]
         #[arg(long)]
         plan: Option<String>,
     },
-    /// Take a node out of the balancer while somebody works on its host; its database runs on. Needs --reason
+    /// Take a node out of rotation for host maintenance (requires --reason)
+    ///
+    /// The database keeps running. The command returns once the node is out of rotation and its
+    /// connections have had time to close. The drain ends after --for, or when you run
+    /// `aegis-updates node undrain NODE`.
     Drain(Box<DrainArgs>),
-    /// Have a drained node back before its time
-    Undrain { node: String },
-    /// Let plans act on nodes that were adopted; until then they are only watched
+    /// Return a drained node to rotation
+    Undrain {
+        /// Node to return to rotation
+        node: String,
+    },
+    /// Allow plans to act on observe-only nodes
+    ///
+    /// An adopted node is observe-only until you arm it.
     Arm {
-        #[arg(required = true)]
+        /// Nodes to arm
+        #[arg(required = true, value_name = "NODE")]
         nodes: Vec<String>,
     },
-    /// Accept what somebody else changed; the file that lies installed may then run
+    /// Accept changes made to a node outside aegis-updates
+    ///
+    /// The binary that is currently installed is then allowed to run.
     #[command(alias = "clear")]
-    Accept { node: String },
-    /// Hand this host back: its database runs on, and nothing of this program stays but the configuration
+    Accept {
+        /// Node whose changes to accept
+        node: String,
+    },
+    /// Stop managing this host and delete the daemon's state
+    ///
+    /// Run this on the host itself, after you stop its daemon. The database keeps running. The
+    /// host's identity and previous binaries are deleted, and the configuration is kept.
     Leave {
-        #[arg(long, default_value = DEFAULT_CONFIG)]
+        /// Path to the daemon's configuration file
+        #[arg(long, default_value = DEFAULT_CONFIG, value_name = "FILE")]
         config: PathBuf,
     },
-    /// Give a node's right to be down back without its host's word; needs --reason
+    /// Release the slot held by an unreachable node (requires --reason)
+    ///
+    /// Stops counting the node as being updated, without waiting for its host to confirm. Another
+    /// node may then be taken down.
     ReleaseSlot {
+        /// Node whose slot to release
         node: String,
-        /// Your word that the host is switched off
+        /// Confirm that the host is powered off
+        ///
+        /// Required if the node has an open permit. Verify this first, because a running host may
+        /// still restart its database.
         #[arg(long)]
         host_is_off: bool,
     },
@@ -84,15 +122,15 @@ pub enum NodeVerb {
 const NODE: &[Column<Node>] = columns![Node:
     "node" node, "member" member, "zone" zone, "labels" labels, "address" address, "api" api, "version" version,
     "digest" digest, "installed" installed, "healthy" healthy, "ready" ready, "drained" drained,
-    "leads" leads, "voter" voter, "reachable" reachable, "last heard, ms ago" age_ms,
-    "in hand" in_hand, "of plan" in_hand_of, "doing" doing, "step" step,
-    "disk free" disk_free_bytes as size, "kept by" remarks.manager, "updater" remarks.updater, "drifted" drifted,
-    "only watched" watched,
-    "unwell" remarks.unwell, "with the next restart" remarks.pending, "attention" remarks.trouble,
+    "leader" leads, "voter" voter, "reachable" reachable, "last seen (ms ago)" age_ms,
+    "in progress" in_hand, "plan" in_hand_of, "activity" doing, "step" step,
+    "disk free" disk_free_bytes as size, "process manager" remarks.manager, "daemon version" remarks.updater, "drifted" drifted,
+    "observe-only" watched,
+    "health error" remarks.unwell, "pending changes" remarks.pending, "attention" remarks.trouble,
 ];
 const NODES: &[Column<Node>] = columns![Node:
-    "NODE" node, "VERSION" version, "HEALTHY" healthy, "READY" ready, "LEADS" leads, "VOTER" voter,
-    "REACHABLE" reachable, "IN HAND" in_hand, "STEP" step, "ADDRESS" address,
+    "NODE" node, "VERSION" version, "HEALTHY" healthy, "READY" ready, "LEADER" leads, "VOTER" voter,
+    "REACHABLE" reachable, "IN PROGRESS" in_hand, "STEP" step, "ADDRESS" address,
 ];
 
 pub async fn run(session: &Session, Verbs::Node(verb): Verbs) -> Done {
@@ -118,7 +156,7 @@ pub async fn run(session: &Session, Verbs::Node(verb): Verbs) -> Done {
             for node in nodes {
                 let path = format!("/nodes/{node}/arm");
                 client.post::<api::Done>(&path, &Nothing {}).await?;
-                note!("plans may act on {node}");
+                note!("armed {node}; plans can now act on it");
             }
         }
         NodeVerb::Accept { node } => {
@@ -129,27 +167,29 @@ pub async fn run(session: &Session, Verbs::Node(verb): Verbs) -> Done {
                 digest, installed, ..
             } = answer.node;
             match installed == digest {
-                true => note!("what runs on {node} is accepted"),
+                true => note!("accepted the binary that is running on {node}"),
                 false => note!(
-                    "the file installed on {node} is accepted, and runs from the next start on; `roll` starts it under \
-                     the cluster's eyes"
+                    "accepted the binary installed on {node}; it takes effect at the next start. To start it with the usual \
+                     checks, run `aegis-updates roll VERSION`"
                 ),
             }
         }
         NodeVerb::Leave { .. } => {
-            let what = "this verb is carried out on the host itself";
+            let what = "`aegis-updates node leave` must be run on the host itself";
             return Err(Failure::usage(what));
         }
         NodeVerb::ReleaseSlot { node, host_is_off } => {
             if session.globals.reason.is_none() {
-                return Err(Failure::usage("releasing a slot needs --reason"));
+                return Err(Failure::usage("releasing a slot requires `--reason TEXT`"));
             }
-            let what = format!("Another node may then go down although {node} did not answer.");
+            let what = format!(
+                "Releasing the slot allows another node to be taken down while {node} is unreachable."
+            );
             confirm::by_name(session, &what).await?;
             let path = format!("/nodes/{node}/release-slot");
             let body = ReleaseSlot { host_is_off };
             client.post::<api::Done>(&path, &body).await?;
-            note!("{node} is out of hand");
+            note!("released the slot of {node}");
         }
     }
     Ok(Exit::Reached)
@@ -159,14 +199,19 @@ async fn label(session: &Session, node: Option<String>, words: &[String]) -> Res
     const LABELS: &[Column<Node>] = columns![Node: "NODE" node, "LABELS" labels,];
     let mut body = LabelNode::default();
     for word in words {
-        let wrong = |why| Failure::usage(format!("`{word}`: {why}"));
+        let wrong = |why| Failure::usage(format!("invalid label `{word}`: {why}"));
         match (word.strip_suffix('-'), word.contains('=')) {
             (Some(key), _) => {
-                let malformed = |_| wrong("a label is taken away by its key alone, as in role-");
+                let malformed =
+                    |_| wrong("to remove a label, give only its key and a dash, such as `role-`");
                 body.remove.push(key.parse().map_err(malformed)?);
             }
             (None, true) => body.set.push(word.parse().map_err(wrong)?),
-            (None, false) => return Err(wrong("name one node, then labels as in role=replica")),
+            (None, false) => {
+                return Err(wrong(
+                    "expected one node followed by KEY=VALUE labels, such as `role=replica`",
+                ));
+            }
         }
     }
     let (client, format) = (&session.client, session.globals.output);
@@ -179,7 +224,7 @@ async fn label(session: &Session, node: Option<String>, words: &[String]) -> Res
         let path = format!("/nodes/{node}/labels");
         let api::Done { changed } = client.post(&path, &body).await?;
         if !changed {
-            note!("it was so already");
+            note!("no change: the labels are already as requested");
         }
     }
     let answer: ShownNode = client.get(&format!("/nodes/{node}")).await?;
@@ -220,8 +265,8 @@ async fn skip(session: &Session, node: &str, named: Option<String>) -> Done {
     let known: ShownNode = session.client.get(&format!("/nodes/{node}")).await?;
     if known.node.in_hand && known.node.reachable {
         let question = format!(
-            "{node} is out of service now. If you skip it, it stays on what it runs, well or not. To take it back instead: \
-             `aegis-updates rollback {id}`. Skip it all the same?"
+            "{node} is in progress and out of service. If you skip it, it stays on the release that it runs now, even if it is \
+             unhealthy. To roll it back instead, run `aegis-updates rollback {id}`. Skip it anyway?"
         );
         confirm::agree(session, &question)?;
     }

@@ -158,7 +158,7 @@ pub fn size(bytes: &Option<u64>) -> String {
 pub fn note_age(stale_ms: Option<u64>) {
     if let Some(age) = stale_ms {
         note!(
-            "no leader: this member's own state, {:.1} s old",
+            "warning: no leader is reachable; showing this member's local state, which is {:.1} s old",
             age as f64 / 1_000.0
         );
     }

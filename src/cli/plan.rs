@@ -22,111 +22,162 @@ use crate::base::ids::PlanId;
 
 #[derive(Debug, Subcommand)]
 pub enum Verbs {
-    /// Plans
+    /// Create, inspect and control plans
     #[command(subcommand)]
     Plan(PlanVerb),
 }
 
 #[derive(Debug, Subcommand)]
 pub enum PlanVerb {
-    /// Make a plan; nothing runs until it is executed
+    /// Create a plan without starting it
+    ///
+    /// Start it later with `aegis-updates plan execute PLAN`.
     Create {
         #[command(flatten)]
         release: Box<Release>,
-        /// Only preview it
+        /// Preview the plan without creating it
         #[arg(long)]
         dry_run: bool,
     },
-    /// What a plan like this would meet now; changes nothing
+    /// Show what a roll would do and what would block it
+    ///
+    /// Takes the same options as `roll` and restarts no node. Exits with status 3 if the roll could
+    /// not start now.
     Preview {
         #[command(flatten)]
         release: Box<Release>,
-        /// Also play it against the cluster as it is, with one thing going wrong each time, and say how it ends
+        /// Simulate the roll with one failure per run and report each outcome
+        ///
+        /// The simulation uses the current cluster state and changes no node.
         #[arg(long)]
         simulate: bool,
-        /// Also try the release on a copy of each node's data. This runs as a plan that restarts no node
+        /// Also run the release on a copy of each node's data
+        ///
+        /// The rehearsal runs as a plan that restarts no node.
         #[arg(long, conflicts_with_all = ["simulate", "skip_rehearsal"])]
         rehearse: bool,
     },
-    /// Plans, newest first
+    /// List plans, newest first
     List {
-        /// Only those in this status, as in Completed
+        /// List only plans with this status, such as Completed
+        ///
+        /// One of Pending, InProgress, Paused, RollingBack, Completed, Failed, RolledBack or
+        /// Cancelled.
         #[arg(long)]
         status: Option<String>,
-        /// How many; 100 where absent, 1000 at most
-        #[arg(long)]
+        /// List at most this many plans, up to 1000 [default: 100]
+        #[arg(long, value_name = "N")]
         limit: Option<usize>,
     },
-    /// One plan and its nodes
-    Show { plan: String },
-    /// Say yes to a plan that somebody else made, signed with your own key
-    Approve {
+    /// Show a plan and the status of its nodes
+    Show {
+        /// Plan to show, such as p-7
         plan: String,
-        /// Your private key; your token has its public half
+    },
+    /// Approve another operator's plan by signing it with your key
+    ///
+    /// Shows the plan and asks for confirmation. The signature is made on this machine.
+    Approve {
+        /// Plan to approve
+        plan: String,
+        /// Sign with this private key, which must match your token's public key
         #[arg(long, value_name = "FILE")]
         key: PathBuf,
     },
-    /// Run a plan that waits
+    /// Start a pending plan
     Execute(ExecuteArgs),
-    /// Follow a plan until it ends or needs somebody
-    Watch { plan: String },
-    /// What a plan waits for, and what would help
-    Explain { plan: String },
-    /// No further node is taken; the one in hand is put back or finished
+    /// Follow a plan until it ends or needs an operator
+    Watch {
+        /// Plan to follow
+        plan: String,
+    },
+    /// Explain what a plan is waiting for and how to unblock it
+    Explain {
+        /// Plan to explain
+        plan: String,
+    },
+    /// Pause a plan
+    ///
+    /// A node in progress is finished or reverted first. No further node is updated until you run
+    /// `aegis-updates plan resume`.
     Pause {
-        /// The live one where absent
+        /// Plan to pause [default: the active plan]
         plan: Option<String>,
     },
-    /// Correct where a plan's release comes from, or give its nodes more time, also the one in hand
+    /// Change a plan's release source or timeouts
+    ///
+    /// New timeouts also apply to a node that is already in progress.
     #[command(mut_args(|flag| flag.hide(false)))]
     Edit(Box<EditArgs>),
-    /// What was edited in a plan since it was made, or in what two plans differ
-    Diff { plan: String, other: Option<String> },
-    /// Have a plan go on although a gate is shut, one of: outsiders, previous_wave, window, snapshot. Needs --reason
-    Override {
+    /// Show a plan's edits, or compare two plans
+    Diff {
+        /// Plan whose edits to show, or the first plan to compare
         plan: String,
+        /// Second plan to compare
+        other: Option<String>,
+    },
+    /// Let a plan proceed past a check that blocks it (requires --reason)
+    Override {
+        /// Plan that the check blocks
+        plan: String,
+        /// Check to override: outsiders, previous_wave, window or snapshot
+        ///
+        /// `outsiders` waits while another node is unhealthy or unknown. `previous_wave` waits for
+        /// the earlier zones. `window` waits for the update window. `snapshot` waits for the
+        /// backups of --snapshot.
+        #[arg(value_name = "CHECK")]
         gate: String,
-        /// Heed it again
+        /// Remove the override and enforce the check again
         #[arg(long)]
         withdraw: bool,
     },
-    /// Let a paused plan go on, and follow it to its end
+    /// Resume a paused plan and follow it to its end
     Resume {
-        /// The live one where absent
+        /// Plan to resume [default: the active plan]
         plan: Option<String>,
-        /// Go on as it was planned
+        /// Continue the update as planned
         #[arg(long, conflicts_with = "rollback")]
         forward: bool,
-        /// Go back to the old one
+        /// Roll back to the previous release instead
         #[arg(long)]
         rollback: bool,
-        /// Do not follow it
+        /// Exit without waiting for the plan to finish
         #[arg(long)]
         detach: bool,
     },
-    /// End a plan, and follow it to its end: a node in hand is put back or finished, no other is taken
+    /// Cancel a plan and wait for it to end
+    ///
+    /// A node in progress is finished or reverted first, and no further node is updated. Updated
+    /// nodes keep the new release. To revert them too, use `aegis-updates rollback`.
     Cancel {
-        /// The live one where absent
+        /// Plan to cancel [default: the active plan]
         plan: Option<String>,
-        /// Do not follow it
+        /// Exit without waiting for the plan to end
         #[arg(long)]
         detach: bool,
     },
-    /// Roll an update that ended half way to the nodes that are left, as it was asked for
+    /// Update the nodes that an ended plan did not reach
+    ///
+    /// Creates a new plan with the same release and options. Nodes that already run the release are
+    /// not restarted.
     Continue {
-        /// The newest where absent
+        /// Plan to continue [default: the newest plan]
         plan: Option<String>,
         #[command(flatten)]
         data: DataArgs,
     },
-    /// Cancel a plan, and roll another release to its nodes, in the same way unless you say otherwise
+    /// Cancel a plan and roll another release to its nodes
+    ///
+    /// The new plan inherits the old plan's nodes and options unless you override them.
     Supersede {
+        /// Plan to replace
         plan: PlanId,
         #[command(flatten)]
         release: Box<Release>,
     },
-    /// Take back what a plan did: every node returns to what it ran before
+    /// Roll back a plan, returning each node to its previous release
     Rollback {
+        /// Plan to roll back
         plan: String,
         #[command(flatten)]
         data: DataArgs,
@@ -135,17 +186,20 @@ pub enum PlanVerb {
 
 #[derive(Debug, Args)]
 pub struct ExecuteArgs {
+    /// Plan to start
     plan: String,
-    /// Refused when the plan was changed since this revision
-    #[arg(long)]
+    /// Start the plan only if it is still at this revision
+    #[arg(long, value_name = "N")]
     revision: Option<u64>,
-    /// Refused when the nodes, or what they run, have changed since the preview whose JSON has this `basis`
-    #[arg(long)]
+    /// Start the plan only if the nodes and their binaries match a preview
+    ///
+    /// Takes the `basis` field from the output of `aegis-updates plan preview VERSION -o json`.
+    #[arg(long, value_name = "DIGEST")]
     basis: Option<Digest>,
-    /// Follow it to its end
+    /// Follow the plan until it ends
     #[arg(long)]
     watch: bool,
-    /// As without it; for those who type it with `roll`
+    /// Exit without following the plan (the default; accepted as in `roll`)
     #[arg(long, hide = true, conflicts_with = "watch")]
     detach: bool,
 }
@@ -157,14 +211,14 @@ const PLANS: &[Column<Plan>] = columns![Plan:
 ];
 const PLAN: &[Column<Plan>] = columns![Plan:
     "plan" id, "kind" kind, "version" version, "status" status, "detail" detail,
-    "paused from" paused_from, "takes back" takes_back, "url" binary_url, "sha256" sha256,
+    "paused from" paused_from, "rollback of" takes_back, "url" binary_url, "sha256" sha256,
     "revision" revision, "created" created_at, "by" creator, "approved by" approved_by,
-    "ended" ended_at, "mixed" mixed, "point of no return" point_of_no_return, "snapshot" snapshot,
+    "ended" ended_at, "mixed versions" mixed, "point of no return" point_of_no_return, "snapshot" snapshot,
     "next" next,
 ];
 const PLAN_NODES: &[Column<PlanNode>] = columns![PlanNode:
     "NODE" node, "STATUS" status, "STEP" step, "VERSION" version, "HEALTHY" healthy,
-    "IN HAND" in_hand, "CLASS" class, "DETAIL" detail,
+    "IN PROGRESS" in_hand, "FAILURE" class, "DETAIL" detail,
 ];
 
 pub async fn run(session: &Session, Verbs::Plan(verb): Verbs) -> Done {
@@ -257,7 +311,9 @@ async fn pass(session: &Session, plan: &str, gate: &str, withdraw: bool) -> Done
         return status::status(session).await;
     }
     if session.globals.reason.is_none() {
-        return Err(Failure::usage("going on past a gate needs --reason"));
+        return Err(Failure::usage(
+            "overriding a check requires `--reason TEXT`",
+        ));
     }
     act(session, plan, &format!("overrides/{gate}"), &Nothing {}).await
 }
@@ -286,7 +342,7 @@ pub fn print(session: &Session, whole: &impl Serialize, plan: &Plan) {
                 .filter(|node| node.status == NodeStatus::Updated)
                 .count();
             output::line(&format!(
-                " the others are healthy: {done} updated, {} not; `-o json` has each",
+                " The other nodes are healthy: {done} updated, {} not updated. Use `-o json` to list them all.",
                 calm.len() - done
             ));
         }
@@ -360,12 +416,14 @@ pub async fn meant(session: &Session, named: Option<String>) -> Result<String, F
     if let [_, _, ..] = cluster.live_plans[..] {
         let live = output::cell(&cluster.live_plans);
         return Err(Failure::usage(format!(
-            "several plans are live, say which: {live}"
+            "several plans are active; specify one of: {live}"
         )));
     }
     let plan = current(session, &cluster).await?;
     let id = plan.map(|plan| plan.id.to_string());
-    id.ok_or_else(|| Failure::usage("there is no plan yet; `roll` makes one"))
+    id.ok_or_else(|| {
+        Failure::usage("no plan exists yet. To create one, run `aegis-updates roll VERSION`")
+    })
 }
 
 /// The live plan, else the newest; `None` where there is none.

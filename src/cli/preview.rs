@@ -12,13 +12,13 @@ use crate::base::duration::told;
 use crate::control::service::PreviewNode;
 
 const PREVIEWED: &[Column<(usize, PreviewNode)>] = columns![(usize, PreviewNode):
-    "NODE" 1.node, "WAVE" 0, "LEADS" 1.leads, "RUNNING" 1.running, "ALREADY THERE" 1.already_there,
-    "DISK FREE" 1.disk_free_bytes as size, "ARTIFACT" 1 as artifact,
+    "NODE" 1.node, "WAVE" 0, "LEADER" 1.leads, "RUNNING" 1.running, "UP TO DATE" 1.already_there,
+    "DISK FREE" 1.disk_free_bytes as size, "RELEASE SIZE" 1 as artifact,
 ];
 
 const PLAYED: &[Column<Played>] = columns![Played:
-    "IF" when, "THE PLAN" status, "THEN RUN" runs as counted, "OUT AT ONCE" away_most,
-    "AFTER" took_ms as lasted,
+    "SCENARIO" when, "RESULT" status, "VERSIONS" runs as counted, "MAX DRAINED" away_most,
+    "DURATION" took_ms as lasted,
 ];
 
 /// How the plan would end, with one thing going wrong each time.
@@ -26,10 +26,12 @@ async fn simulated(session: &Session, body: &CreatePlan) -> Done {
     let answer: Simulated = session.client.preview("/plans/simulate", body).await?;
     output::rows(session.globals.output, &answer, &answer.played, PLAYED);
     if let Some(caution) = &answer.caution {
-        note!("careful: {caution}");
+        note!("warning: {caution}");
     }
-    note!("no node was touched; times are those of a small database");
-    note!("nothing was waited for: no approval, hold, window, backup, or your word after a canary");
+    note!("this was a simulation: no node was changed, and the durations assume a small database");
+    note!(
+        "it does not wait for approvals, holds, update windows, backups or a resume after a canary"
+    );
     Ok(Exit::Reached)
 }
 
@@ -72,20 +74,23 @@ fn show_preview(session: &Session, answer: &Preview) {
     output::rows(session.globals.output, answer, &rows, PREVIEWED);
     for (_, node) in &rows {
         if let Some(error) = &node.artifact_error {
-            note!("{} cannot take it: {error}", node.node);
+            note!("{} cannot fetch the release: {error}", node.node);
         }
     }
     if let Some(to) = &answer.handoff_to {
-        note!("before the leader's node, leadership goes to {to}");
+        note!("leadership will be transferred to {to} before the leader's node is updated");
     }
     for caution in &answer.cautions {
-        note!("careful: {caution}");
+        note!("warning: {caution}");
     }
     for blocked in &answer.blocked {
-        note!("gate shut: {blocked}");
+        note!("blocked: {blocked}");
     }
     if let Some(refused) = &answer.refused {
-        note!("would be refused: {refused}\n  help: {}", refused.remedy);
+        note!(
+            "the plan would be rejected: {refused}\n  help: {}",
+            refused.remedy
+        );
     }
 }
 

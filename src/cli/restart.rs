@@ -21,7 +21,7 @@ pub struct RestartArgs {
     strategy: StrategyArgs,
     #[command(flatten)]
     data: DataArgs,
-    /// Do not follow it to its end
+    /// Start the plan and exit without waiting for it to finish
     #[arg(long)]
     detach: bool,
 }
@@ -44,6 +44,6 @@ pub fn previewed(preview: &Preview) -> Result<String, String> {
     let nodes = preview.waves.iter().flatten();
     let names: Vec<&str> = nodes.map(|node| node.node.as_str()).collect();
     let (names, how, takes) = (few(&names), pace(preview), told(preview.takes_ms));
-    let way = format!("restart with the newest settings, {how}: {names}; about {takes}");
+    let way = format!("Restart with the current settings, {how}: {names}; takes about {takes}");
     Ok(with_cautions(way, &preview.cautions))
 }

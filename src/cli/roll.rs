@@ -32,32 +32,61 @@ use crate::plans::version;
 
 #[derive(Debug, Subcommand)]
 pub enum Verbs {
-    /// Bring a release to every node, one after the other, and watch it
+    /// Roll a release out to the cluster, one node at a time
+    ///
+    /// Previews the roll, asks for confirmation, creates a plan and follows it to its end. Each
+    /// node is drained, restarted on the new release, verified and returned to rotation. The plan
+    /// runs in the daemons, so it continues if you close the terminal. Reattach with `aegis-updates
+    /// watch`.
     Roll(Box<RollArgs>),
-    /// Start every database anew, one after the other, with its newest settings
+    /// Restart the databases one at a time with their current settings
+    ///
+    /// Performs a rolling restart with the currently configured arguments and environment. It runs
+    /// the same checks as a roll.
     Restart(Box<RestartArgs>),
-    /// Take an update back: every node returns to what it ran before
+    /// Roll back an update, returning each node to its previous release
+    ///
+    /// Asks for confirmation and follows the rollback to its end. A rollback needs no approvals and
+    /// ignores holds. If it would lose data, it is refused unless you add --accept-loss.
     Rollback(RollbackArgs),
 }
 
 /// What a new plan is about.
 #[derive(Debug, Args)]
 pub struct Release {
-    /// The version that the new binary says of itself, as 1.2.3 or v1.2.3
+    /// Version that the new binary reports, such as 1.2.3 or v1.2.3
     version: String,
-    /// Where every node gets it; absent: as it was uploaded or rolled before, or from the release source
+    /// Download the release from this URL
+    ///
+    /// By default, uses an earlier upload or plan for this version, or the cluster's release
+    /// source.
     #[arg(long)]
     url: Option<String>,
-    /// What must arrive: the digits, or the line, that sha256sum prints; absent: what SHA256SUMS beside the file says
-    #[arg(long)]
+    /// Verify the download against this SHA-256 digest
+    ///
+    /// Takes a digest or a line of sha256sum output. By default, the digest is read from the
+    /// SHA256SUMS file next to the release.
+    #[arg(long, value_name = "DIGEST")]
     sha256: Option<String>,
-    /// A program on this machine, or an archive with it: it is sent to a member, and every node takes it from there
+    /// Upload a local binary or archive as the release
+    ///
+    /// The file is uploaded to one member, and the other hosts fetch it from there.
     #[arg(long, conflicts_with_all = ["url", "sha256"])]
     file: Option<PathBuf>,
-    /// It changes the form of the data: each node's are copied before, and go back with the program
+    /// Copy each node's data directory so that a rollback can restore it
+    ///
+    /// Use this for a release that changes the data format. Each host copies the data directory
+    /// while its database is stopped, so without reflinks the node is down for the length of the
+    /// copy. A rollback restores the copy along with the previous binary, which discards the writes
+    /// made since the update.
     #[arg(long)]
     back_up_data: bool,
-    /// It changes the data for good, and they are not copied: once the first node restarts, nothing goes back
+    /// Forbid rollback once the first node restarts on this release
+    ///
+    /// Use this for a release that changes the data permanently. No data is copied for a rollback.
+    /// The first restart is the point of no return: after it, `rollback` is refused, and a node
+    /// that fails stays down while the plan pauses. To keep the option of rolling back, use
+    /// --back-up-data instead.
     #[arg(long, conflicts_with = "back_up_data")]
     irreversible: bool,
     #[command(flatten)]
@@ -72,10 +101,10 @@ pub struct Release {
 pub struct RollArgs {
     #[command(flatten)]
     release: Release,
-    /// In place of the plan that runs now, which is cancelled first
+    /// Cancel the active plan and roll this release instead
     #[arg(long)]
     instead: bool,
-    /// Do not follow it to its end
+    /// Start the plan and exit without waiting for it to finish
     #[arg(long)]
     detach: bool,
 }
@@ -131,7 +160,7 @@ pub(super) async fn supersede(session: &Session, id: PlanId, release: Release) -
     let body = release.asked(session).await?.in_place_of(&plan);
     if plan.status == PlanStatus::Pending {
         check_successor(session, id, &body, false).await?;
-        confirm::agree(session, &format!("Cancel {id}, which has not begun?"))?;
+        confirm::agree(session, &format!("Cancel {id}, which has not started?"))?;
         let path = format!("/plans/{id}/cancel");
         let _: PlanWritten = session.client.post(&path, &Nothing {}).await?;
     } else {
@@ -152,7 +181,9 @@ async fn check_successor(
         .refused
         .take_if(|refused| is_live && refused.code == "plan_live");
     match problems(&preview).first() {
-        Some(problem) => Err(Failure::NotConfirmed(format!("{id} goes on\n  {problem}"))),
+        Some(problem) => Err(Failure::NotConfirmed(format!(
+            "{id} was not cancelled, because the new plan cannot start\n  {problem}"
+        ))),
         None => Ok(()),
     }
 }
@@ -162,7 +193,7 @@ pub(super) async fn go_on(session: &Session, id: &str, data: DataArgs) -> Done {
     let ShownPlan { plan, .. } = session.client.get(&format!("/plans/{id}")).await?;
     if plan.kind != Kind::Update || plan.ended_at.is_none() {
         return Err(Failure::usage(format!(
-            "{id} is no update that has ended; a paused plan goes on with `aegis-updates plan resume`"
+            "cannot continue {id}: it is not an update that has ended. To resume a paused plan, run `aegis-updates plan resume {id}`"
         )));
     }
     update(session, data.apply_to(CreatePlan::again(plan)), false).await
@@ -185,14 +216,14 @@ async fn make_way(
         return Ok(());
     };
     if named.is_none() && !summary.beside.is_empty() {
-        let what = "several plans are live, say which: `aegis-updates plan supersede PLAN VERSION`";
+        let what = "`--instead` is ambiguous because several plans are active. Cancel one with `aegis-updates plan cancel PLAN`, then roll without `--instead`";
         return Err(Failure::usage(what));
     }
     let id = named.unwrap_or(running.plan);
     check_successor(session, id, body, true).await?;
     if summary.verdict == Verdict::Maintenance {
         let what = format!(
-            "somebody works on a host ({}); once that is done: `aegis-updates node undrain NODE`",
+            "a node is drained for maintenance ({}). When the work is finished, run `aegis-updates node undrain NODE`",
             summary.headline
         );
         return Err(Failure::NotConfirmed(what));
@@ -218,12 +249,12 @@ pub(super) async fn carry_out(
     if is_done(&preview) {
         return Ok(Exit::Reached);
     }
-    confirm::agree(session, "Go on?")?;
+    confirm::agree(session, "Continue?")?;
     let Some(id) = create_and_execute(session, body, &preview, detach).await? else {
         return Ok(Exit::NeedsOperator);
     };
     if detach {
-        note!("plan {id} runs: `aegis-updates watch {id}`");
+        note!("started plan {id}. To follow it, run `aegis-updates watch {id}`");
         // A program reads it as it is now that it has begun.
         if session.globals.output != Format::Table {
             let shown: ShownPlan = session.client.get(&format!("/plans/{id}")).await?;
@@ -259,8 +290,10 @@ pub(super) async fn create_and_execute(
         Ok(false) => return Ok(None),
         // It is a colleague's work, too, by now.
         Err(Failure::Client(Error::Refused(refused))) if refused.is_outdated() => {
-            note!("{id} was edited meanwhile, and is not begun: `aegis-updates plan diff {id}`");
-            note!("to begin it as it is now: `aegis-updates plan execute {id}`");
+            note!(
+                "{id} was not started because it was edited in the meantime. To review the changes, run `aegis-updates plan diff {id}`"
+            );
+            note!("to start it with those changes, run `aegis-updates plan execute {id}`");
             return Ok(None);
         }
         _ => {}
@@ -269,7 +302,9 @@ pub(super) async fn create_and_execute(
         let path = format!("/plans/{id}/cancel");
         let cancelled = session.client.post::<PlanWritten>(&path, &Nothing {}).await;
         if cancelled.is_err() {
-            note!("plan {id} was made and not started: `aegis-updates plan cancel {id}`");
+            note!(
+                "plan {id} was created but not started. To discard it, run `aegis-updates plan cancel {id}`"
+            );
         }
         return Err(failure);
     }
@@ -296,16 +331,16 @@ pub fn previewed(preview: &Preview, to: &str) -> Result<String, String> {
     if let Some(other) = nodes.find(|node| node.already_there && is_other(node)) {
         let (node, runs) = (&other.node, other.running.as_deref().unwrap_or_default());
         return Err(format!(
-            "this file is not {to}: {node} runs it, and says {runs}"
+            "this binary is not version {to}: {node} already runs it and reports version {runs}"
         ));
     }
     if is_done(preview) {
         return Ok(format!(
-            "every node runs {to} already, of those that were asked for: nothing is to be done"
+            "nothing to do: all selected nodes already run {to}"
         ));
     }
     let takes = told(preview.takes_ms);
-    let way = format!("{}; about {takes}", way(preview, to));
+    let way = format!("Roll {}; takes about {takes}", way(preview, to));
     Ok(with_cautions(way, &preview.cautions))
 }
 
@@ -324,7 +359,7 @@ fn way(preview: &Preview, to: &str) -> String {
     let size = bytes.map_or_else(String::new, |_| format!(" ({})", output::size(&bytes)));
     let there = match there.len() {
         0 => String::new(),
-        count => format!("; {count} of {} nodes run it already", nodes.len()),
+        count => format!("; {count} of {} nodes already up to date", nodes.len()),
     };
     let from = match running.is_empty() {
         true => String::new(),
@@ -339,7 +374,7 @@ pub(super) fn pace(preview: &Preview) -> String {
     match preview.waves.as_slice() {
         [wave] if wave.len() > 1 => "all at once".to_owned(),
         [first, ..] if first.len() > 1 => format!("in {} waves", preview.waves.len()),
-        _ => "one after the other".to_owned(),
+        _ => "one node at a time".to_owned(),
     }
 }
 
@@ -357,18 +392,18 @@ pub(super) fn problems(preview: &Preview) -> Vec<String> {
         }
     }
     for (error, nodes) in &unfetched {
-        found.push(format!("{} cannot get it: {error}", few(nodes)));
+        found.push(format!("{} cannot fetch the release: {error}", few(nodes)));
     }
     if !found.is_empty() {
         found.push(
-            "if no web server can be reached from there, bring it: `aegis-updates roll VERSION --file FILE`, or \
-             `aegis-updates release archive import COPY` for signed releases"
+            "if the hosts cannot reach the server, upload the release with `aegis-updates roll VERSION --file FILE`, or import \
+             signed releases with `aegis-updates release archive import ARCHIVE`"
                 .to_owned(),
         );
     }
     found.extend(preview.blocked.iter().map(|blocked| match blocked.gate {
         Gate::Hold => format!(
-            "{}\n  to end that: `aegis-updates cluster release-hold`, or with --all if it is somebody else's",
+            "{}\n  to release your hold, run `aegis-updates cluster release-hold`. Add `--all` to release other operators' holds too",
             blocked.detail
         ),
         _ => blocked.detail.clone(),
@@ -403,7 +438,7 @@ async fn execute(session: &Session, body: &Execute) -> Result<(), Failure> {
 
 pub(super) fn with_cautions(text: String, cautions: &[String]) -> String {
     let caution = |caution: &String| {
-        let lines = wrapped(&format!("careful: {caution}"), WIDTH, "    ");
+        let lines = wrapped(&format!("warning: {caution}"), WIDTH, "    ");
         lines.join("\n") + "\n"
     };
     cautions.iter().map(caution).collect::<String>() + &text

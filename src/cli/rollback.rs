@@ -27,9 +27,13 @@ const AGAIN: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
 pub struct RollbackArgs {
-    /// The newest update where absent
+    /// Plan to roll back [default: the newest update]
     plan: Option<String>,
-    /// The data go back too, to the backups of `roll --snapshot`: what was written since is lost
+    /// Also restore the backups taken by `roll --snapshot`, losing later writes
+    ///
+    /// Cancels the update if it is still running, and works past the point of no return. Each
+    /// updated node is stopped, restored from its database backup and started on its previous
+    /// release. Every host needs a restore hook (`hooks.restore`).
     #[arg(long, conflicts_with_all = ["accept_loss", "skip_rehearsal"])]
     restore: bool,
     #[command(flatten)]
@@ -57,17 +61,21 @@ pub(super) async fn rollback(session: &Session, named: Option<String>, data: Dat
             let ShownPlan { plan, .. } = session.client.get(&format!("/plans/{id}")).await?;
             if let Some(left) = plan.takes_back {
                 let what = format!(
-                    "{id} took {left} back: to go forward again, `aegis-updates roll VERSION`"
+                    "{id} is itself the rollback of {left}. To update again, run `aegis-updates roll VERSION`"
                 );
                 return Err(Failure::usage(what));
             }
             let what = plan.version.as_ref();
             let what =
-                what.map_or_else(String::new, |version| format!(", which brought {version}"));
-            confirm::agree(session, &format!("Take back what plan {id} did{what}?"))?;
+                what.map_or_else(String::new, |version| format!(" (the update to {version})"));
+            confirm::agree(session, &format!("Roll back plan {id}{what}?"))?;
             id.clone()
         }
-        (None, None) => return Err(Failure::usage("no update has changed a node yet")),
+        (None, None) => {
+            return Err(Failure::usage(
+                "nothing to roll back: no update has changed a node yet",
+            ));
+        }
         // It is refused, with the reason: there is nothing to ask.
         (Some(update), _) if update.past_no_return => update.plan.to_string(),
         (Some(update), _) => {
@@ -95,7 +103,8 @@ async fn restore(session: &Session, named: Option<String>) -> Done {
     let newest = summary.newest_update.as_ref().filter(|_| named.is_none());
     one_is_meant(&summary, newest)?;
     let id = named.or(newest.map(|update| update.plan.to_string()));
-    let id = id.ok_or_else(|| Failure::usage("no update has changed a node yet"))?;
+    let id =
+        id.ok_or_else(|| Failure::usage("nothing to roll back: no update has changed a node yet"))?;
     let path = format!("/plans/{id}/restore");
     let Restorable { backups } = session.client.get(&path).await?;
     let ShownPlan { plan, .. } = session.client.get(&format!("/plans/{id}")).await?;
@@ -105,16 +114,16 @@ async fn restore(session: &Session, named: Option<String>) -> Done {
         plan.executed_at.unwrap_or_default(),
     );
     let question = format!(
-        "Take back {version} on {}, and restore the backups made for {id}?",
+        "Roll back {version} on {} and restore the database backups taken for {id}?",
         few(&nodes)
     );
     let mut cautions = vec![format!(
-        "what clients wrote there since those backups is lost; {id} began at {began}"
+        "all writes to these nodes since the backups will be lost; {id} started at {began}"
     )];
     let is_live = plan.ended_at.is_none();
     if is_live {
         cautions.push(format!(
-            "{id} is cancelled first; a node that it updates until then is restored too"
+            "{id} will be cancelled first; any node that it updates until then will also be restored"
         ));
     }
     confirm::agree(session, &with_cautions(question, &cautions))?;
@@ -140,7 +149,7 @@ async fn go_back(session: &Session, id: &str, body: &RollBack) -> Done {
         // The way back of a live plan leaves out a node that was skipped before. Once the plan has ended, it is taken too.
         if matches!(done, Ok(Exit::PlanFailed)) && was_live && !again && is_left(session, id).await
         {
-            note!("not every node is back yet: the others follow");
+            note!("some nodes still run the new release; rolling them back now");
             again = true;
             continue;
         }
@@ -154,7 +163,7 @@ async fn go_back(session: &Session, id: &str, body: &RollBack) -> Done {
             return done;
         }
         if why != told {
-            note!("{why}; the way back begins as soon as that has changed");
+            note!("waiting to start the rollback: {why}");
             told = why;
         }
         sleep(AGAIN).await;
@@ -173,8 +182,8 @@ fn one_is_meant(summary: &Summary, update: Option<&NewestUpdate>) -> Result<(), 
     match others.next() {
         None => Ok(()),
         Some(other) => Err(Failure::usage(format!(
-            "{other} is live, too. Say what is to be taken back: `aegis-updates rollback {other}`, or `aegis-updates \
-             rollback {}`, which brought {}",
+            "specify the plan to roll back: `aegis-updates rollback {other}` for the active plan, or \
+             `aegis-updates rollback {}` for the update to {}",
             update.plan, update.to
         ))),
     }
@@ -199,17 +208,17 @@ pub fn way_back(summary: &Summary, update: &NewestUpdate) -> String {
     let at_work = summary.progress.map(|progress| progress.plan);
     match summary.way_back() {
         Some(taking) if at_work == Some(taking) => {
-            return format!("{to} is being taken back already, by {taking}");
+            return format!("{to} is already being rolled back by {taking}");
         }
         Some(taking) => {
             return format!(
-                "{to} was taken back already, by {taking}; for an earlier update name its plan: `aegis-updates plan list`"
+                "{to} was already rolled back by {taking}. To roll back an earlier update, find it with `aegis-updates plan list` and run `aegis-updates rollback PLAN`"
             );
         }
         None => {}
     }
     if update.back.is_empty() {
-        return format!("Take back {to} ({}), which no node runs yet?", update.plan);
+        return format!("No node runs {to} yet. Roll back {}?", update.plan);
     }
     let nodes: Vec<&str> = update.back.iter().map(NodeName::as_str).collect();
     let (nodes, takes) = (few(&nodes), told(update.back_takes_ms));
@@ -228,7 +237,7 @@ pub fn way_back(summary: &Summary, update: &NewestUpdate) -> String {
             .map(NodeName::as_str)
             .collect();
         cautions.push(format!(
-            "{to} changed the form of the data: what clients wrote on {} since the update is given up",
+            "{to} changed the data format, so writes to {} since the update will be discarded",
             few(&nodes)
         ));
     }
@@ -245,8 +254,10 @@ pub fn way_back(summary: &Summary, update: &NewestUpdate) -> String {
     let stay: Vec<&str> = stay.map(|node| node.node.as_str()).collect();
     if !stay.is_empty() && !nodes.is_empty() {
         let stay = few(&stay);
-        cautions.push(format!("{stay} got {to} by another update, and keeps it"));
+        cautions.push(format!(
+            "{stay} will stay on {to}, which was installed by a different update"
+        ));
     }
-    let question = format!("Go back from {to} to {from} on {nodes}? It takes about {takes}.");
+    let question = format!("Roll back {nodes} from {to} to {from} (takes about {takes})?");
     with_cautions(question, &cautions)
 }

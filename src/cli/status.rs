@@ -42,10 +42,10 @@ fn stops(summary: &Summary) -> Vec<String> {
         return Vec::new();
     };
     let plans = std::iter::once(&progress.plan).chain(&summary.beside);
-    let stop = plans.map(|plan| format!("    to stop {plan}:  aegis-updates plan cancel {plan}"));
+    let stop = plans.map(|plan| format!("    to cancel {plan}:  aegis-updates plan cancel {plan}"));
     let stop = match summary.beside.is_empty() {
         true => vec![format!(
-            "    to stop it:  aegis-updates plan cancel {}",
+            "    to cancel:  aegis-updates plan cancel {}",
             progress.plan
         )],
         false => stop.collect(),
@@ -132,7 +132,7 @@ fn not_begun(summary: &Summary, is_quiet: bool) -> Vec<String> {
         return Vec::new();
     };
     let (to, ago, why) = (&tried.to, told(tried.ended_ms_ago), &tried.why);
-    let text = format!("{to} was not rolled, {ago} ago, and no node was touched: {why}");
+    let text = format!("The roll of {to} failed {ago} ago, before any node was changed: {why}");
     let mut lines = vec![String::new()];
     lines.extend(wrapped(&text, WIDTH, "    "));
     lines
@@ -159,7 +159,7 @@ fn told_of(summary: &Summary, waits: &[&Wait]) -> Vec<String> {
         let like = told.first().unwrap_or(&"");
         lines.push(String::new());
         lines.extend(wrapped(
-            &format!("The same as of {like}: {}.", few(others)),
+            &format!("Same as {like}: {}.", few(others)),
             WIDTH,
             "    ",
         ));
@@ -210,15 +210,15 @@ fn newest(update: &NewestUpdate, is_quiet: bool) -> Vec<String> {
     let NewestUpdate { from, to, by, .. } = update;
     let ago = format!("{} ago", told(ended_ms_ago));
     let came = match (&update.status, update.taken_back_by) {
-        _ if update.past_no_return => format!("{from} → {to}, {ago}, by {by}; it is irreversible"),
+        _ if update.past_no_return => format!("{from} → {to}, {ago}, by {by} (irreversible)"),
         (PlanStatus::RolledBack, _) => {
             let why = update.detail.as_deref().map(|why| format!(": {why}"));
-            format!("{to} was taken back {ago}{}", why.unwrap_or_default())
+            format!("{to} was rolled back {ago}{}", why.unwrap_or_default())
         }
         (_, Some(plan)) if update.back.is_empty() => {
-            format!("{to} was taken back by {plan}, {ago}")
+            format!("{to} was rolled back by {plan}, {ago}")
         }
-        (_, Some(plan)) => format!("{to} was taken back in part by {plan}, {ago}"),
+        (_, Some(plan)) => format!("{to} was partially rolled back by {plan}, {ago}"),
         (PlanStatus::Cancelled, _) if update.back.is_empty() => {
             format!("{to} was cancelled {ago}, and no node runs it")
         }
@@ -226,8 +226,8 @@ fn newest(update: &NewestUpdate, is_quiet: bool) -> Vec<String> {
             format!("{to} failed {ago}, and no node runs it now")
         }
         (PlanStatus::Failed, _) => {
-            let why = update.detail.as_deref().unwrap_or("it failed");
-            format!("{from} → {to}, ended {ago}: {why}")
+            let why = update.detail.as_deref().unwrap_or("no reason was recorded");
+            format!("{from} → {to}, failed {ago}: {why}")
         }
         _ => format!("{from} → {to}, {ago}, by {by}"),
     };
@@ -238,7 +238,7 @@ fn newest(update: &NewestUpdate, is_quiet: bool) -> Vec<String> {
         lines.extend(let_in(update));
     }
     if is_quiet && !update.back.is_empty() {
-        lines.push("To undo it:  aegis-updates rollback".to_owned());
+        lines.push("To roll back:  aegis-updates rollback".to_owned());
     }
     lines
 }
@@ -248,7 +248,7 @@ pub fn let_in(update: &NewestUpdate) -> Vec<String> {
     let to = &update.to;
     match update.in_quarantine {
         true => vec![
-            format!("{to} is not rolled again until somebody says so:"),
+            format!("{to} is quarantined. To allow it to be rolled again, run:"),
             format!("    aegis-updates release unquarantine {to} --reason WHY"),
         ],
         false => Vec::new(),
@@ -260,7 +260,7 @@ pub fn reasons(summary: &Summary) -> Vec<String> {
     let mut lines = wrapped(&first_line(summary), WIDTH, "    ");
     let is_quiet = summary.waits.is_empty() && summary.verdict == Verdict::Ok;
     if is_quiet {
-        lines.push("No update is running, and nothing is to be done.".to_owned());
+        lines.push("No update is in progress and no action is needed.".to_owned());
     }
     lines.extend(why_back(summary));
     let waits: Vec<&Wait> = summary.waits.iter().collect();
@@ -284,7 +284,7 @@ fn why_back(summary: &Summary) -> Vec<String> {
     let update = update.filter(is_it);
     let why = update.and_then(|update| update.detail.as_ref());
     match why.filter(|_| summary.verdict == Verdict::GoingBack) {
-        Some(why) => wrapped(&format!("Why: {why}."), WIDTH, "    "),
+        Some(why) => wrapped(&format!("Reason: {why}."), WIDTH, "    "),
         None => Vec::new(),
     }
 }

@@ -15,69 +15,95 @@ use crate::plans::window::Window;
 
 #[derive(Debug, Clone, Default, Args, Serialize)]
 pub struct StrategyArgs {
-    /// Nodes that may be down at once: a number, a share as in 25%, or auto, which takes at least one, and more as long
-    /// as a majority is left even when another fails
-    #[arg(long)]
+    /// Allow this many nodes to be down at once: a number, a percentage or auto
+    ///
+    /// A percentage, such as 25%, applies to the whole cluster and is at least one node. `auto`
+    /// uses more than one node only if a majority would survive one further failure.
+    #[arg(long, value_name = "N")]
     max_unavailable: Option<AtOnce>,
-    /// Healthy databases that must stay
-    #[arg(long, hide = true)]
+    /// Keep at least this many databases healthy
+    ///
+    /// The default is a majority of the nodes, or all nodes minus --max-unavailable if that is
+    /// fewer.
+    #[arg(long, value_name = "N", hide = true)]
     min_available: Option<u32>,
-    /// Followers by name, or zone by zone; the leader's node last
+    /// Update nodes by name or by zone, with the leader's node last
     #[arg(long, value_enum, hide = true)]
     order: Option<Order>,
-    /// Take nodes at these hours only (UTC), as in "sat,sun 02:00-04:00"; the release is fetched at once
-    #[arg(long, value_name = "HOURS")]
+    /// Update nodes only in this UTC window, such as "sat,sun 02:00-04:00"
+    ///
+    /// The release is fetched immediately. A node's update starts only if it can finish inside the
+    /// window. Days are `daily` or a list, not a range.
+    #[arg(long, value_name = "WINDOW")]
     window: Option<Window>,
-    /// So many nodes go first; the others follow when you type `plan resume`
-    #[arg(long, value_name = "NODES")]
+    /// Pause after the first N nodes until you run `plan resume`
+    #[arg(long, value_name = "N")]
     canary: Option<u32>,
-    /// What follows when a node fails: it goes back, all go back, or the plan pauses
-    #[arg(long, value_enum)]
+    /// Choose what happens when a node fails
+    #[arg(long, value_enum, value_name = "ACTION")]
     on_node_failure: Option<OnNodeFailure>,
-    /// What follows when a host does not answer
-    #[arg(long, value_enum, hide = true)]
+    /// Choose what happens when a host is unreachable
+    #[arg(long, value_enum, value_name = "ACTION", hide = true)]
     on_unreachable: Option<OnUnreachable>,
-    /// What follows when quorum was lost for longer than the cluster's grace
-    #[arg(long, value_enum, hide = true)]
+    /// Choose what happens after the cluster loses quorum
+    ///
+    /// Applies if quorum is lost for longer than `cluster.quorum_loss_grace`.
+    #[arg(long, value_enum, value_name = "ACTION", hide = true)]
     on_quorum_loss: Option<OnQuorumLoss>,
-    /// What follows when leadership cannot be handed over before the leader's node
-    #[arg(long, value_enum, hide = true)]
+    /// Choose what happens if the leader cannot transfer leadership
+    ///
+    /// The leader transfers leadership to another member before its own node is updated.
+    #[arg(long, value_enum, value_name = "ACTION", hide = true)]
     on_handoff_failure: Option<OnHandoffFailure>,
-    /// For a cluster in which no second database could serve
+    /// Proceed even if no database would be left serving
+    ///
+    /// A single-node cluster needs this flag.
     #[arg(long)]
     allow_downtime: bool,
-    /// Also where a restart brings what no rollback undoes: other arguments, or a file that was changed by hand
+    /// Proceed even if the arguments or binary changed outside aegis-updates
+    ///
+    /// The restart applies those changes, and a rollback will not undo them.
     #[arg(long)]
     allow_drift: bool,
-    /// Each database makes a backup of its own before the first node is taken
+    /// Have each database write a backup before the first node is drained
+    ///
+    /// If a backup fails, the plan pauses. `rollback --restore` restores these backups. An Aegis
+    /// backup is incomplete: in 0.2.6 and 0.3.0 it contains only keys and documents.
     #[arg(long)]
     snapshot: bool,
-    /// Run this program of each host, by the name that it has in its configuration; may be given several times
+    /// Run this named hook on each host (repeatable)
+    ///
+    /// Each host defines the hook under `hooks.named.NAME` in its config.toml.
     #[arg(long = "hook", value_name = "NAME", hide = true)]
     hooks: Vec<NodeName>,
     #[command(flatten)]
     deadlines: DeadlineArgs,
-    /// How long a host may be silent before it counts as unreachable
-    #[arg(long, hide = true)]
+    /// Treat a host as unreachable after this long without contact
+    #[arg(long, value_name = "DURATION", hide = true)]
     unreachable_after: Option<Millis>,
-    /// Without progress for so long the plan pauses
-    #[arg(long, hide = true)]
+    /// Pause the plan if no node makes progress for this long
+    #[arg(long, value_name = "DURATION", hide = true)]
     progress_deadline: Option<Millis>,
-    /// What is not back by then ends the plan as failed
-    #[arg(long, hide = true)]
+    /// Fail the plan if a rollback takes longer than this
+    #[arg(long, value_name = "DURATION", hide = true)]
     rollback_deadline: Option<Millis>,
-    /// How long a person has to say no before lost quorum takes everything back
-    #[arg(long, hide = true)]
+    /// Wait this long before rolling back after a loss of quorum
+    ///
+    /// During this time, an operator can prevent the rollback with `plan pause`.
+    #[arg(long, value_name = "DURATION", hide = true)]
     rollback_notice: Option<Millis>,
 }
 
 /// What only a release has to do with.
 #[derive(Debug, Clone, Default, Args, Serialize)]
 pub struct ReleaseStrategyArgs {
-    /// Also a version below the running one
+    /// Allow a version older than the running one
     #[arg(long)]
     allow_downgrade: bool,
-    /// For a release that must never run beside the old one: all nodes stop, then all start
+    /// Stop all nodes before starting any on the new release (causes downtime)
+    ///
+    /// Use this for a release that cannot run beside the old version. The nodes return to rotation
+    /// only when all are healthy. If one fails, all are rolled back together.
     #[arg(long)]
     hard_fork: bool,
     #[command(flatten)]
@@ -87,38 +113,38 @@ pub struct ReleaseStrategyArgs {
 
 #[derive(Debug, Clone, Default, Args, Serialize)]
 pub struct DeadlineArgs {
-    /// How long a node must stay healthy before the next is taken
-    #[arg(long)]
+    /// Require a node to stay healthy this long before moving on
+    #[arg(long, value_name = "DURATION")]
     soak: Option<Millis>,
-    /// How long balancers get to notice
-    #[arg(long, hide = true)]
+    /// Wait this long for load balancers to notice that a node is drained
+    #[arg(long, value_name = "DURATION")]
     drain_grace: Option<Millis>,
-    /// How long connections get to end
-    #[arg(long = "drain-timeout", hide = true)]
+    /// Wait at most this long for client connections to close
+    #[arg(long = "drain-timeout", value_name = "DURATION", hide = true)]
     drain: Option<Millis>,
-    /// What becomes of the work that clients have under way
-    #[arg(long, hide = true)]
+    /// Choose what happens to open client connections during a drain
+    #[arg(long, value_name = "MODE", hide = true)]
     in_flight: Option<InFlight>,
-    /// How long the database gets to save and stop
-    #[arg(long = "stop-timeout")]
+    /// Wait at most this long for the database to save its data and stop
+    #[arg(long = "stop-timeout", value_name = "DURATION")]
     stop: Option<Millis>,
-    /// How long the new process gets to appear
-    #[arg(long = "start-timeout", hide = true)]
+    /// Wait at most this long for the new database process to start
+    #[arg(long = "start-timeout", value_name = "DURATION", hide = true)]
     start: Option<Millis>,
-    /// How long it gets to be healthy on the new version
-    #[arg(long = "verify-deadline", hide = true)]
+    /// Wait at most this long for a node to be healthy on the new version
+    #[arg(long = "verify-deadline", value_name = "DURATION", hide = true)]
     verify: Option<Millis>,
-    /// How long the others get to see it again
-    #[arg(long = "rejoin-deadline", hide = true)]
+    /// Wait at most this long for a restarted node's peers to see it
+    #[arg(long = "rejoin-deadline", value_name = "DURATION", hide = true)]
     rejoin: Option<Millis>,
-    /// How long balancers get to come back
-    #[arg(long, hide = true)]
+    /// Wait this long for load balancers to return a node to rotation
+    #[arg(long, value_name = "DURATION")]
     ready_settle: Option<Millis>,
-    /// How long an updated node may be unhealthy before it has failed
-    #[arg(long, hide = true)]
+    /// Fail an updated node if it stays unhealthy for this long
+    #[arg(long, value_name = "DURATION", hide = true)]
     health_grace: Option<Millis>,
-    /// How long fetching and checking the binary may take
-    #[arg(long = "staging-deadline", hide = true)]
+    /// Wait at most this long for a host to fetch and verify the release
+    #[arg(long = "staging-deadline", value_name = "DURATION", hide = true)]
     staging: Option<Millis>,
 }
 
@@ -150,8 +176,9 @@ mod tests {
 
     fn strategy(flags: &[&str]) -> Strategy {
         let words = ["test"].iter().chain(flags);
-        let alone = Alone::try_parse_from(words).expect("well-formed");
-        serde_json::from_value(given(&alone.strategy)).expect("the API's names")
+        let alone = Alone::try_parse_from(words).expect("the flags should parse");
+        serde_json::from_value(given(&alone.strategy))
+            .expect("the flags should match the API's field names")
     }
 
     #[test]
@@ -189,8 +216,10 @@ mod tests {
     /// Every flag has a field: what is left over would be refused.
     #[test]
     fn every_flag_is_known_to_the_api() {
-        let whole = serde_json::to_value(ReleaseStrategyArgs::default()).expect("plain data");
-        let strategy = serde_json::to_value(Strategy::default()).expect("plain data");
+        let whole = serde_json::to_value(ReleaseStrategyArgs::default())
+            .expect("the flags should serialize");
+        let strategy =
+            serde_json::to_value(Strategy::default()).expect("the strategy should serialize");
         for (at, known) in [("", &strategy), ("/deadlines", &strategy["deadlines"])] {
             let flags = whole.pointer(at).and_then(|flags| flags.as_object());
             for flag in flags.expect("flags").keys() {

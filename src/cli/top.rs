@@ -15,45 +15,54 @@ use crate::api::plans::Plans;
 
 #[derive(Debug, Subcommand)]
 pub enum Verbs {
-    /// How the cluster is, in one look
+    /// Show the state of the cluster and its nodes
+    ///
+    /// The output starts with the cluster's state: OK, UPDATING, RESTARTING, GOING BACK (a rollback
+    /// is running), MAINTENANCE, ATTENTION, STARTING or NO QUORUM. The exit status is 0 in every
+    /// state.
     Status {
-        /// All that is known of cluster, nodes and plan
+        /// Show detailed tables for the cluster, its nodes and the current plan
         #[arg(short, long)]
         verbose: bool,
     },
-    /// What is waited for, what happens by itself, and what would help
+    /// Explain what the cluster is waiting for and what to do about it
+    ///
+    /// Shows each condition, what will happen automatically, and the commands that resolve it.
     Explain {
-        /// Only this plan
+        /// Plan to explain [default: the whole cluster]
         plan: Option<String>,
     },
-    /// Follow a plan until it ends or needs somebody
+    /// Follow a plan until it ends or needs an operator
+    ///
+    /// Ctrl-C detaches and leaves the plan running. With `-o json`, prints each event as one line
+    /// of JSON.
     Watch {
-        /// The live plan, else the newest, where absent
+        /// Plan to follow [default: the active plan, or else the newest]
         plan: Option<String>,
     },
-    /// The version of every node, and of this program
+    /// Show the versions of every node and of this CLI
     Version,
-    /// Updates that are under way
+    /// Inspect updates in progress
     #[command(subcommand)]
     Upgrade(UpgradeVerb),
 }
 
 #[derive(Debug, Subcommand)]
 pub enum UpgradeVerb {
-    /// How many nodes have each release ready, and how many must before the first is taken
+    /// Show how many nodes have the release ready and how many are required
     Status,
 }
 
 const CLUSTER: &[Column<Cluster>] = columns![Cluster:
-    "cluster" cluster, "leader" leader, "term" term, "live plans" live_plans,
+    "cluster" cluster, "leader" leader, "term" term, "active plans" live_plans,
     "plaintext" asked.insecure_plaintext,
 ];
 const NODES: &[Column<Node>] = columns![Node:
-    "NODE" node, "VERSION" version, "HEALTHY" healthy, "READY" ready, "LEADS" leads, "VOTER" voter,
+    "NODE" node, "VERSION" version, "HEALTHY" healthy, "READY" ready, "LEADER" leads, "VOTER" voter,
     "REACHABLE" reachable, "STEP" step, "DRIFTED" drifted,
 ];
 const VERSIONS: &[Column<NodeVersion>] = columns![NodeVersion:
-    "NODE" name, "VERSION" version, "SHA256" binary_hash, "UPDATER" updater_version,
+    "NODE" name, "VERSION" version, "SHA256" binary_hash, "DAEMON" updater_version,
     "REACHABLE" reachable,
 ];
 
@@ -113,7 +122,7 @@ async fn upgrades(session: &Session) -> Done {
         plan.version.is_some() && plan.executed_at.is_some() && plan.ended_at.is_none()
     });
     match session.globals.output {
-        Format::Table if answer.plans.is_empty() => note!("no update is under way"),
+        Format::Table if answer.plans.is_empty() => note!("no update is in progress"),
         Format::Table => {
             for plan in &answer.plans {
                 let (version, ready, all) = (
@@ -137,10 +146,10 @@ async fn version(session: &Session) -> Done {
     output::rows(session.globals.output, &answer, &answer.nodes, VERSIONS);
     if session.globals.output == Format::Table {
         let agree = match answer.agree {
-            true => "all nodes agree",
-            false => "the nodes differ",
+            true => "all nodes run the same release",
+            false => "the nodes do not all report the same release",
         };
-        note!("{agree}; this program is {}", env!("CARGO_PKG_VERSION"));
+        note!("{agree}; this CLI is version {}", env!("CARGO_PKG_VERSION"));
     }
     output::note_age(answer.stale_ms);
     Ok(Exit::Reached)

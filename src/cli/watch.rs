@@ -69,7 +69,9 @@ async fn run(session: &Session, id: &str, asked: PlanStatus, told: Progress) -> 
         && known.stale_ms.is_none()
         && known.plan.status == PlanStatus::Pending
     {
-        note!("{id} has not begun: `aegis-updates explain` says what it waits for");
+        note!(
+            "{id} has not started. To see what it is waiting for, run `aegis-updates explain {id}`"
+        );
         return Ok(Exit::NeedsOperator);
     }
     let end = session
@@ -87,7 +89,7 @@ async fn run(session: &Session, id: &str, asked: PlanStatus, told: Progress) -> 
         // First, so that it listens before a line is printed.
         biased;
         _ = tokio::signal::ctrl_c() => {
-            note!("detached; the plan goes on: `aegis-updates watch {id}`");
+            note!("detached; the plan is still running. To reattach, run `aegis-updates watch {id}`");
             Ok(Exit::StillRunning)
         }
         outcome = follow(session, id, told) => {
@@ -104,7 +106,7 @@ async fn run(session: &Session, id: &str, asked: PlanStatus, told: Progress) -> 
             Ok(Exit::of_plan(&shown.plan, asked))
         }
         () = timed_out => {
-            note!("the time is up; the plan goes on: `aegis-updates watch {id}`");
+            note!("timed out; the plan is still running. To reattach, run `aegis-updates watch {id}`");
             Ok(Exit::StillRunning)
         }
     }
@@ -201,8 +203,8 @@ pub fn receipt(plan: &Plan, summary: Option<&Summary>) -> Vec<String> {
             let version = plan.version.as_ref().unwrap_or(&versions);
             format!("Done{took}: {} on {version}.", nodes_of(plan))
         }
-        PlanStatus::RolledBack => format!("Taken back{took}, to {versions}{why}"),
-        PlanStatus::Failed => format!("{id} ended{took}{why}"),
+        PlanStatus::RolledBack => format!("Rolled back to {versions}{took}{why}"),
+        PlanStatus::Failed => format!("{id} failed{took}{why}"),
         PlanStatus::Cancelled => format!("{id} was cancelled{took}{why}"),
         // The screen below says why.
         PlanStatus::Paused
@@ -223,13 +225,13 @@ pub fn receipt(plan: &Plan, summary: Option<&Summary>) -> Vec<String> {
         let most = cost.away_most;
         let longest = told(cost.away_longest_ms);
         lines.push(format!(
-            "Out of the balancer: {most} at a time, {longest} at the longest."
+            "Out of rotation: at most {most} at a time, for up to {longest}."
         ));
     }
     let can_be_undone = plan.kind == Kind::Update && plan.point_of_no_return.is_none();
     if plan.status == PlanStatus::Completed && can_be_undone && cost.away_most > 0 {
         let flags = super::data_policy::rollback_flags(plan);
-        lines.push(format!("To undo it:  aegis-updates rollback {id}{flags}"));
+        lines.push(format!("To roll back:  aegis-updates rollback {id}{flags}"));
     }
     let is_well = |summary: &Summary| is_done && summary.verdict == Verdict::Ok;
     let update = summary.filter(|summary| is_well(summary));
@@ -417,6 +419,6 @@ async fn estimate(session: &Session) {
             .left_ms
             .map(|left| format!(", about {} left", told(left)));
         let left = left.unwrap_or_default();
-        note!("{} of {} nodes{left}", progress.done, progress.total);
+        note!("{} of {} nodes done{left}", progress.done, progress.total);
     }
 }

@@ -37,12 +37,12 @@ fn grouped(nodes: &[NodeState]) -> Vec<[String; 3]> {
             .push(node);
     }
     let mut groups: Vec<_> = groups.into_iter().collect();
-    groups.sort_by_key(|((doing, _), alike)| (*doing == "serves", alike.len()));
+    groups.sort_by_key(|((doing, _), alike)| (*doing == "serving", alike.len()));
     let rows = groups
         .into_iter()
         .flat_map(|((doing, version), alike)| match alike.len() {
             ..=ALIKE_MAX => alike.into_iter().map(row).collect(),
-            many => vec![[format!("{many} nodes"), version, format!("each: {doing}")]],
+            many => vec![[format!("{many} nodes"), version, doing.to_owned()]],
         });
     rows.collect()
 }
@@ -50,8 +50,8 @@ fn grouped(nodes: &[NodeState]) -> Vec<[String; 3]> {
 fn row(node: &NodeState) -> [String; 3] {
     let long = node.for_ms.filter(|for_ms| *for_ms >= 1_000);
     let long = match node.left_ms.filter(|left_ms| *left_ms >= 1_000) {
-        Some(left_ms) => format!(" for another {}", told(left_ms)),
-        None => long.map_or_else(String::new, |for_ms| format!(", for {}", told(for_ms))),
+        Some(left_ms) => format!(" ({} left)", told(left_ms)),
+        None => long.map_or_else(String::new, |for_ms| format!(" ({})", told(for_ms))),
     };
     [
         node.node.to_string(),
@@ -70,9 +70,9 @@ fn of_a_thousand_the_exceptions_come_first() {
         node: format!("db{number}").parse().unwrap(),
         version: Some(if number < 400 { "1.1.0" } else { "1.0.0" }.to_owned()),
         doing: if number == 977 {
-            "is not healthy"
+            "unhealthy"
         } else {
-            "serves"
+            "serving"
         }
         .to_owned(),
         in_balancer: None,
@@ -80,9 +80,9 @@ fn of_a_thousand_the_exceptions_come_first() {
         left_ms: None,
     };
     let shown = [
-        "  db977      1.0.0  is not healthy",
-        "  400 nodes  1.1.0  each: serves",
-        "  599 nodes  1.0.0  each: serves",
+        "  db977      1.0.0  unhealthy",
+        "  400 nodes  1.1.0  serving",
+        "  599 nodes  1.0.0  serving",
     ];
     assert_eq!(lines(&(0..1_000).map(node).collect::<Vec<_>>()), shown);
 }
