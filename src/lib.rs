@@ -81,7 +81,10 @@ mod api;
 #[cfg(feature = "testing")]
 pub mod api;
 
+#[cfg(not(feature = "testing"))]
 mod metrics;
+#[cfg(feature = "testing")]
+pub mod metrics;
 
 mod dashboard;
 

@@ -13,7 +13,7 @@ fn main() -> ExitCode {
     let exit = match runtime {
         Ok(runtime) => runtime.block_on(daemon::command::run(cli)),
         Err(error) => {
-            eprintln!("error: no runtime could be started: {error}");
+            eprintln!("error: failed to start the async runtime: {error}");
             Exit::Internal
         }
     };

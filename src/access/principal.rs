@@ -73,7 +73,7 @@ impl FromStr for Role {
     fn from_str(text: &str) -> Result<Self, String> {
         let found = Self::ALL.into_iter().find(|role| role.name() == text);
         found.ok_or_else(|| {
-            format!("invalid role `{text}`: expected viewer, operator, approver, admin or node")
+            format!("invalid role `{text}`: expected viewer, operator, approver or admin")
         })
     }
 }

@@ -249,7 +249,7 @@ impl Driver {
             (true, Some(false)) => (State::Drained, "the database is not healthy"),
             // A daemon that has just started knows nothing new: what was said before it stands.
             (true, None) => return,
-            (false, _) => (State::Drained, "the node is in hand"),
+            (false, _) => (State::Drained, "the node is being updated"),
         };
         let known = self.switch.now();
         if (known.state, known.reason.as_str()) != (state, reason) {

@@ -403,18 +403,15 @@ fn by_itself(node: &Node, hosts: &Hosts, state: &State) -> (&'static str, Option
         }
         None => match host.and_then(|host| host.probed) {
             Some(true) if was_away => ("out of rotation; daemon unreachable", silent_for),
-            Some(true) => ("serves; daemon unreachable", silent_for),
-            Some(false) => ("does not serve; daemon unreachable", silent_for),
+            Some(true) => ("serving; daemon unreachable", silent_for),
+            Some(false) => ("not serving; daemon unreachable", silent_for),
             None => ("daemon unreachable", silent_for),
         },
-        Some(false) => (
-            "is not healthy",
-            host.and_then(|host| host.unhealthy_for_ms),
-        ),
+        Some(false) => ("unhealthy", host.and_then(|host| host.unhealthy_for_ms)),
         Some(true) if node.drained == Some(true) || node.ready == Some(false) => {
             ("out of rotation", None)
         }
-        Some(true) => ("serves", None),
+        Some(true) => ("serving", None),
     }
 }
 

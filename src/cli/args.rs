@@ -1,69 +1,87 @@
-//! The grammar of the command line. Says nothing of what the verbs do.
+//! The top level of the command line: global flags and the list of commands.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::error::ErrorKind;
-use clap::{
-    ArgAction, Args, Command, CommandFactory as _, FromArgMatches as _, Parser, Subcommand,
-    ValueEnum,
-};
+use clap::{ArgAction, Args, FromArgMatches as _, Parser, Subcommand, ValueEnum};
 
-use super::exit::HELP;
+use super::help::{self, Detail};
 use super::{
-    admin, cache, cluster, journal, node, plan, policy, release, roll, scope, snapshot, strategy,
-    token, top,
+    admin, cache, cluster, journal, node, plan, policy, release, roll, scope, snapshot, token, top,
 };
 use crate::base::duration::Millis;
 use crate::control::service::Consistency;
 
-/// Rolling updates for quorum databases, without downtime.
+/// Rolling updates for clustered databases
 #[derive(Debug, Parser)]
-#[command(name = "aegis-updates", version, disable_help_flag = true, after_help = HELP)]
+#[command(name = "aegis-updates", version, disable_help_flag = true)]
 pub struct Cli {
-    /// Print help; --help-all prints every option
-    #[arg(short, long, global = true, action = ArgAction::HelpShort, help_heading = "Options of every command")]
-    help: Option<bool>,
     #[command(flatten)]
     pub globals: Globals,
+    /// Print help: -h for a summary, --help for details, --help-all for every option
+    #[arg(short, long, global = true, action = ArgAction::Help, help_heading = "Global options")]
+    help: Option<bool>,
     #[command(subcommand)]
     pub verb: Verb,
 }
 
 #[derive(Debug, Clone, Default, Args)]
-#[command(next_help_heading = "Options of every command")]
+#[command(next_help_heading = "Global options")]
 pub struct Globals {
-    /// A member: http://host:port, https://…, or unix:/path of a control socket. Several: a lost one is replaced
+    /// Daemon to contact: https://HOST:PORT or unix:PATH. Repeat for failover [default: the local control socket]
     #[arg(
         long,
         global = true,
+        value_name = "URL",
         env = "AEGIS_UPDATES_ENDPOINT",
+        hide_env_values = true,
         value_delimiter = ','
     )]
     pub endpoint: Vec<String>,
-    /// A context of ~/.config/aegis-updates/cli.toml
-    #[arg(long, global = true, env = "AEGIS_UPDATES_CONTEXT", hide = true)]
+    /// Context to use from ~/.config/aegis-updates/cli.toml
+    #[arg(
+        long,
+        global = true,
+        value_name = "NAME",
+        env = "AEGIS_UPDATES_CONTEXT",
+        hide_env_values = true,
+        hide = true
+    )]
     pub context: Option<String>,
-    /// The file that holds the token's secret
-    #[arg(long, global = true, env = "AEGIS_UPDATES_TOKEN_FILE")]
+    /// File that contains the access token
+    #[arg(
+        long,
+        global = true,
+        value_name = "FILE",
+        env = "AEGIS_UPDATES_TOKEN_FILE",
+        hide_env_values = true
+    )]
     pub token_file: Option<PathBuf>,
-    /// How results are printed
-    #[arg(short, long, global = true, value_enum, default_value_t)]
+    /// Output format
+    #[arg(
+        short,
+        long,
+        global = true,
+        value_name = "FORMAT",
+        value_enum,
+        default_value_t
+    )]
     pub output: Format,
-    /// Where reads are answered from; absent: linearizable, local without a leader
-    #[arg(long, global = true, value_enum, hide = true)]
+    /// Read consistency [default: linearizable, or local if there is no leader]
+    #[arg(long, global = true, value_name = "LEVEL", value_enum, hide = true)]
     pub consistency: Option<Consistency>,
-    /// How long to wait for an answer (10s), or for the end of a watch (for ever)
-    #[arg(long, global = true)]
+    /// Time to wait for a response or a plan [default: 10s for a response, no limit for a plan]
+    #[arg(long, global = true, value_name = "DURATION")]
     pub timeout: Option<Millis>,
-    /// Do not ask
+    /// Skip the confirmation prompt
     #[arg(long, global = true)]
     pub yes: bool,
-    /// Why; stands in the journal
-    #[arg(long, global = true)]
+    /// Reason to record in the journal
+    #[arg(long, global = true, value_name = "TEXT")]
     pub reason: Option<String>,
-    /// Makes repeating this very command harmless, also days later
-    #[arg(long, global = true, hide = true)]
+    /// Key that makes it safe to repeat this command within 24 hours
+    #[arg(long, global = true, value_name = "KEY", hide = true)]
     pub idempotency_key: Option<String>,
 }
 
@@ -77,7 +95,7 @@ pub enum Format {
 }
 
 impl Cli {
-    /// As this process was called. `--help` shows what people use, `--help-all` the rest as well.
+    /// Parses this process's arguments. Prints the help or a usage error, and exits, if they ask for that.
     pub fn read() -> Self {
         let given = std::env::args_os().collect::<Vec<_>>();
         let all = given.iter().any(|word| word == "--help-all");
@@ -85,12 +103,13 @@ impl Cli {
             true => "--help".into(),
             false => word,
         });
-        Self::of(words.collect(), all).unwrap_or_else(|error| error.exit())
+        let detail = if all { Detail::All } else { Detail::Common };
+        Self::parse_words(words.collect(), detail).unwrap_or_else(|error| error.exit())
     }
 
-    /// A noun alone, as in `journal`, lists what there is.
-    fn of(mut words: Vec<OsString>, all: bool) -> Result<Self, clap::Error> {
-        let command = told(Self::command(), all);
+    /// Parses a command line. A group without a command, such as `journal`, runs its `list`.
+    pub fn parse_words(mut words: Vec<OsString>, detail: Detail) -> Result<Self, clap::Error> {
+        let command = help::command(detail);
         let matches = command.clone().try_get_matches_from(&words);
         let matches = matches.or_else(|error| match error.kind() {
             ErrorKind::MissingSubcommand | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
@@ -103,23 +122,6 @@ impl Cli {
     }
 }
 
-/// Every option with its default, where a plan's strategy has one; the seldom ones only where all are asked for.
-fn told(command: Command, all: bool) -> Command {
-    let command = command.mut_args(|arg| {
-        let arg = match all {
-            true => arg.hide(false),
-            false => arg,
-        };
-        let default = strategy::default_of(arg.get_id().as_str());
-        match (default, arg.get_help().cloned()) {
-            (Some(default), Some(help)) => arg.help(format!("{help} [{default}]")),
-            _ => arg,
-        }
-    });
-    command.mut_subcommands(|verb| told(verb, all))
-}
-
-/// Each file of verbs may bring several nouns; they are listed there.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     #[command(flatten)]
@@ -148,43 +150,49 @@ pub enum Verb {
     Token(token::Verbs),
     #[command(flatten)]
     Journal(journal::Verbs),
-    /// The daemon's configuration file
+    /// Check or print the daemon's configuration
     #[command(subcommand)]
     Config(ConfigVerb),
-    /// Find the database that runs here and write the daemon's configuration; changes nothing else
+    /// Detect the database on this host and write a configuration for it
+    ///
+    /// The database is not touched. The node stays observe-only until `node arm`.
     Adopt {
-        #[arg(long, default_value = DEFAULT_CONFIG)]
+        /// Configuration file to write
+        #[arg(long, value_name = "FILE", default_value = DEFAULT_CONFIG)]
         config: PathBuf,
-        /// Where the database listens; needed where several run
+        /// Port of the database. Required if several run on this host
         #[arg(long)]
         port: Option<u16>,
-        /// The node's name; its --node-id, else the host's name, where absent
+        /// Node name [default: the database's --node-id, or the host name]
         #[arg(long)]
         name: Option<String>,
     },
-    /// Look at all that may be wrong on this host, and say what to type
+    /// Check this host for problems and suggest fixes
     Doctor {
-        #[arg(long, default_value = DEFAULT_CONFIG)]
+        /// Configuration file
+        #[arg(long, value_name = "FILE", default_value = DEFAULT_CONFIG)]
         config: PathBuf,
     },
-    /// Run the daemon of this host
+    /// Run the daemon
     Serve(ServeArgs),
-    /// The supervisor of a supervised database; started by the daemon, not by people
+    /// Run the built-in supervisor. Started by the daemon
     #[command(hide = true)]
     RunDatabase {
-        #[arg(long, default_value = DEFAULT_CONFIG)]
+        /// Configuration file
+        #[arg(long, value_name = "FILE", default_value = DEFAULT_CONFIG)]
         config: PathBuf,
-        /// As nobody's child
+        /// Detach from the parent process
         #[arg(long)]
         detach: bool,
-        /// Told to end, it stops the database first: for the first process of a container
+        /// Stop the database on SIGTERM, as the first process of a container should
         #[arg(long, conflicts_with = "detach")]
         foreground: bool,
     },
     /// Run one privileged job of the data checks. Started by the daemon
     #[command(hide = true)]
     DataHelper {
-        #[arg(long, default_value = DEFAULT_CONFIG)]
+        /// Configuration file
+        #[arg(long, value_name = "FILE", default_value = DEFAULT_CONFIG)]
         config: PathBuf,
         /// The file that describes the job
         job: PathBuf,
@@ -192,46 +200,52 @@ pub enum Verb {
         #[arg(long)]
         isolated: bool,
     },
-    /// Completions for a shell, to stdout
-    Completions { shell: clap_complete::Shell },
+    /// Print a shell completion script
+    Completions {
+        /// Shell to print the script for
+        shell: clap_complete::Shell,
+    },
 }
 
-/// Where the daemon's file lies.
+/// Default path of the daemon's configuration file.
 pub const DEFAULT_CONFIG: &str = "/etc/aegis-updates/config.toml";
 
 #[derive(Debug, Args)]
 pub struct ServeArgs {
-    #[arg(long, default_value = DEFAULT_CONFIG)]
+    /// Configuration file
+    #[arg(long, value_name = "FILE", default_value = DEFAULT_CONFIG)]
     pub config: PathBuf,
-    /// The file that holds a join token; used while this host belongs to no cluster
-    #[arg(long)]
+    /// Join a cluster with the token in this file, unless this host is already a member
+    #[arg(long, value_name = "FILE")]
     pub join: Option<PathBuf>,
-    /// To try it out: where this host belongs to no cluster, form one of it alone, and print its administrator's token
+    /// Create a single-node cluster for development and print its admin token, unless this host is already a member
     #[arg(long, conflicts_with = "join")]
     pub dev: bool,
-    /// Instead of `node.data_dir`
-    #[arg(long)]
+    /// Override `node.data_dir`
+    #[arg(long, value_name = "DIRECTORY")]
     pub data_dir: Option<PathBuf>,
-    /// Instead of `listen.api`
-    #[arg(long)]
+    /// Override `listen.api`
+    #[arg(long, value_name = "IP:PORT")]
     pub listen: Option<std::net::SocketAddr>,
-    /// Allow an API listener beyond loopback without TLS
+    /// Allow the API to listen on a non-loopback address without TLS
     #[arg(long)]
     pub insecure_plaintext: bool,
 }
 
 #[derive(Debug, Subcommand)]
 pub enum ConfigVerb {
-    /// Read the file and the environment, and name every problem
+    /// Validate the configuration file and its environment overrides
     Check {
-        #[arg(long, default_value = DEFAULT_CONFIG)]
+        /// Configuration file
+        #[arg(long, value_name = "FILE", default_value = DEFAULT_CONFIG)]
         config: PathBuf,
     },
-    /// Print a commented example
+    /// Print an example configuration that documents every key
     Example,
-    /// Print what is in force, defaults and environment included
+    /// Print the effective configuration, including defaults and environment overrides
     Show {
-        #[arg(long, default_value = DEFAULT_CONFIG)]
+        /// Configuration file
+        #[arg(long, value_name = "FILE", default_value = DEFAULT_CONFIG)]
         config: PathBuf,
     },
 }
@@ -241,10 +255,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_noun_alone_lists_what_there_is() {
+    fn group_without_command_runs_list() {
         let of = |words: &str| {
             let words = words.split(' ').map(OsString::from);
-            Cli::of(words.collect(), false).map(|cli| format!("{:?}", cli.verb))
+            Cli::parse_words(words.collect(), Detail::Common).map(|cli| format!("{:?}", cli.verb))
         };
         for noun in [
             "journal", "plan", "node", "release", "snapshot", "scope", "token",

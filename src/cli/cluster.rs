@@ -32,7 +32,7 @@ pub enum Verbs {
 pub enum ClusterVerb {
     /// Create a new cluster on this host
     ///
-    /// Run this once, on one host. Add the other hosts with `aegis-updates cluster join`.
+    /// Run this once, on one host. Add the other hosts with `cluster join`.
     Init {
         /// Path to the daemon's configuration file
         #[arg(long, default_value = DEFAULT_CONFIG, value_name = "FILE")]

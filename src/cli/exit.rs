@@ -1,15 +1,10 @@
-//! How the program ends: one number for each outcome that a script may want to tell apart.
+//! Exit codes, and the errors that lead to them.
 
 use std::fmt;
 use std::process::ExitCode;
 
 use crate::api::plan::{NodeStatus, Plan, PlanStatus};
 use crate::client::{Error, Refused};
-
-/// For scripts; below `--help`.
-pub const HELP: &str = "\
-Exit codes: 0 it is as asked; 2 wrong usage; 3 refused; 4 not allowed; 5 no member answers; 6 it goes on; 7 it may have \
-happened, look first; 10 the plan failed; 11 the update was taken back; 12 cancelled; 13 it waits for you";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Exit {
@@ -41,9 +36,54 @@ pub enum Failure {
     NotConfirmed(String),
 }
 
-const LOOK: &str = "it may still happen. Look before you repeat it: `aegis-updates status` and `aegis-updates journal list` show what did";
+const CHECK_FIRST: &str = "the request may still take effect. Check `aegis-updates status` and `aegis-updates journal list` before retrying";
 
 impl Exit {
+    /// Every exit code with its meaning, for the help and the manual.
+    pub const MEANINGS: [(Self, &str); 14] = [
+        (
+            Self::Reached,
+            "Success, including a rollback or cancellation that you requested",
+        ),
+        (Self::Internal, "Internal error, or an unexpected response"),
+        (Self::Usage, "Invalid usage or a malformed request"),
+        (
+            Self::Refused,
+            "The request was rejected or not confirmed, or a check returned \"no\"",
+        ),
+        (
+            Self::NotAllowed,
+            "The token is missing or invalid, or lacks the required role",
+        ),
+        (
+            Self::Unavailable,
+            "No daemon is reachable, there is no quorum, or the request was rate limited",
+        ),
+        (
+            Self::StillRunning,
+            "The command stopped waiting, and the plan is still running",
+        ),
+        (
+            Self::OutcomeUnknown,
+            "The outcome is unknown. Check before retrying",
+        ),
+        (Self::PlanFailed, "The plan failed"),
+        (Self::RolledBack, "The update was rolled back"),
+        (Self::Cancelled, "The plan was cancelled"),
+        (
+            Self::NeedsOperator,
+            "The plan is paused or not started, or a node needs an operator",
+        ),
+        (
+            Self::Storage,
+            "The daemon's storage failed, or is in a newer format",
+        ),
+        (
+            Self::Configuration,
+            "The configuration is invalid, a port is in use, or `doctor` found a problem",
+        ),
+    ];
+
     /// `asked`: the end that is what was asked for.
     pub fn of_plan(plan: &Plan, asked: PlanStatus) -> Self {
         // Also a paused one, and one that keeps a node drained: its end comes by itself.
@@ -119,18 +159,18 @@ impl fmt::Display for Failure {
             Self::Client(error) => {
                 write!(f, "error: {error}")?;
                 let remedy = match error {
-                    Error::Refused(refused) if refused.is_unknown() => LOOK,
+                    Error::Refused(refused) if refused.is_unknown() => CHECK_FIRST,
                     Error::Refused(refused) if refused.is_leaderless() => {
-                        "`aegis-updates status` says which daemons are silent; start them, and repeat this"
+                        "run `aegis-updates status` to see which daemons are unreachable, start them, and retry"
                     }
                     Error::Refused(refused) => refused.body.remedy.as_str(),
                     Error::Unreachable { why, .. } if why.contains("Permission denied") => {
-                        "this host's control socket is not for you: name a member's API and your token, `--endpoint http://127.0.0.1:7460 --token-file FILE`"
+                        "you do not have access to the control socket. Use sudo, or add `--endpoint http://127.0.0.1:7460 --token-file FILE`"
                     }
                     Error::Unreachable { .. } => {
-                        "is the daemon running? `--endpoint` names another member, or unix:PATH with this host's node.control_socket"
+                        "check that the daemon is running. To contact another member, add `--endpoint URL`. If node.control_socket is not the default, add `--endpoint unix:PATH`"
                     }
-                    Error::OutcomeUnknown { .. } => LOOK,
+                    Error::OutcomeUnknown { .. } => CHECK_FIRST,
                     Error::Setting { .. } | Error::NotUnderstood { .. } => "",
                 };
                 if remedy.is_empty() {
@@ -140,7 +180,7 @@ impl fmt::Display for Failure {
                 }
             }
             Self::Usage(what) => write!(f, "error: {what}"),
-            Self::NotConfirmed(what) => write!(f, "nothing was done: {what}"),
+            Self::NotConfirmed(what) => write!(f, "no changes were made: {what}"),
         }
     }
 }

@@ -13,6 +13,7 @@ mod data_policy;
 mod drain;
 mod endpoint;
 mod exported;
+pub mod help;
 mod output;
 pub mod say;
 mod sent;
@@ -105,7 +106,7 @@ async fn dispatch(session: &Session, verb: Verb) -> Done {
         | Verb::RunDatabase { .. }
         | Verb::DataHelper { .. }
         | Verb::Completions { .. } => {
-            Err(Failure::usage("this verb does not speak with a cluster"))
+            Err(Failure::usage("this command does not contact a cluster"))
         }
     }
 }

@@ -249,7 +249,7 @@ pub fn let_in(update: &NewestUpdate) -> Vec<String> {
     match update.in_quarantine {
         true => vec![
             format!("{to} is quarantined. To allow it to be rolled again, run:"),
-            format!("    aegis-updates release unquarantine {to} --reason WHY"),
+            format!("    aegis-updates release unquarantine {to} --reason TEXT"),
         ],
         false => Vec::new(),
     }

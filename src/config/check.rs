@@ -28,7 +28,7 @@ pub fn check(config: &Config) -> Vec<Problem> {
     if let Some(proxy) = &config.origins.proxy
         && !is_http(proxy)
     {
-        let why = "is not of the form http://host:port";
+        let why = "must have the form http://host:port";
         problems.push(Problem::new("origins.proxy", why));
     }
     if let Err(refused) = Origins::parse(&config.cluster.url_allow) {
@@ -43,7 +43,7 @@ pub fn check(config: &Config) -> Vec<Problem> {
     if config.cluster.max_voters == 0 || config.cluster.max_voters.is_multiple_of(2) {
         problems.push(Problem::new(
             "cluster.max_voters",
-            "must be odd: an even number of voters survives no more losses than one less",
+            "must be odd, because an even number of voters tolerates no more failures than one voter fewer",
         ));
     }
     problems
@@ -56,8 +56,8 @@ fn listeners(config: &Config, problems: &mut Vec<Problem>) {
         problems.push(Problem::new(
             "listen.api",
             format!(
-                "{} is beyond loopback and there is no [tls]; give certificate and key, or accept \
-                 readable tokens with insecure_plaintext",
+                "{} is not a loopback address and [tls] is not set. Configure [tls], or set \
+                 listen.insecure_plaintext to send tokens unencrypted",
                 listen.api
             ),
         ));
@@ -71,7 +71,10 @@ fn listeners(config: &Config, problems: &mut Vec<Problem>) {
     for (at, (key, address)) in all.iter().enumerate() {
         let taken = all[..at].iter().find(|(_, other)| other == address);
         if let Some((other, _)) = taken.filter(|_| address.port() != 0) {
-            problems.push(Problem::new(key, format!("{address} is also {other}")));
+            problems.push(Problem::new(
+                key,
+                format!("{address} is already used by {other}"),
+            ));
         }
     }
     let advertised = listen.members_advertised.is_some();
@@ -79,7 +82,7 @@ fn listeners(config: &Config, problems: &mut Vec<Problem>) {
         problems.push(Problem::new(
             "listen.members_advertised",
             format!(
-                "{} tells nobody where to go; name the address others use",
+                "is required because listen.members is the wildcard address {}. Set it to the address that other hosts use",
                 listen.members
             ),
         ));
@@ -92,8 +95,8 @@ pub(super) fn timing(config: &Config, problems: &mut Vec<Problem>) {
         problems.push(Problem::new(
             "raft",
             format!(
-                "heartbeat {heartbeat}, election {min} to {max}: the shortest election must be at \
-                 least two heartbeats, and below the longest"
+                "heartbeat is {heartbeat} and the election timeout is {min} to {max}, but election_min must be at \
+                 least two heartbeats and less than election_max"
             ),
         ));
     }
@@ -102,8 +105,8 @@ pub(super) fn timing(config: &Config, problems: &mut Vec<Problem>) {
         problems.push(Problem::new(
             "cluster.quorum_loss_grace",
             format!(
-                "{} is below {least}, three times the worst election; a mere change of leader would \
-                 roll the cluster back",
+                "{} is less than {least}, three times the longest election. An ordinary leader change could \
+                 trigger a rollback",
                 config.cluster.quorum_loss_grace
             ),
         ));
@@ -115,7 +118,7 @@ pub(super) fn timing(config: &Config, problems: &mut Vec<Problem>) {
         if value.0 < 100 {
             problems.push(Problem::new(
                 key,
-                format!("{value} is shorter than a slow disk's commit"),
+                format!("{value} is too short for a commit on a slow disk. Use at least 100ms"),
             ));
         }
     }
@@ -128,9 +131,9 @@ fn database(config: &Config, problems: &mut Vec<Problem>) {
         matches!(url.scheme(), "http" | "https") && url.port_or_known_default().is_some()
     });
     let why = match address {
-        None => "is not of the form http://host:port",
+        None => "must have the form http://host:port",
         Some(url) if !url.username().is_empty() || url.password().is_some() => {
-            "holds a user or a password, which others would read: put them into credentials_file"
+            "must not contain a user name or password, because other members can read it. Use database.credentials_file"
         }
         Some(_) => "",
     };
@@ -146,18 +149,19 @@ fn database(config: &Config, problems: &mut Vec<Problem>) {
         if !path.is_absolute() {
             problems.push(Problem::new(
                 key,
-                format!("{} is not absolute", path.display()),
+                format!("{} is not an absolute path", path.display()),
             ));
         }
     }
     release_link(database, problems);
     let by_name = matches!(database.manager, Some(Manager::Systemd | Manager::Pm2));
     if by_name && database.unit.is_none() {
-        let why = "is missing: the name under which its manager knows the database";
+        let why = "is required: set it to the systemd unit or PM2 process name of the database";
         problems.push(Problem::new("database.unit", why));
     }
     if database.manager == Some(Manager::Command) && database.commands.is_none() {
-        let why = "is missing: `start = [\"…\"]` and `status = [\"…\"]`";
+        let why =
+            "is required with manager = \"command\": set `start = [\"…\"]` and `status = [\"…\"]`";
         problems.push(Problem::new("database.commands", why));
     }
     // Where all listen on loopback all are on this machine.
@@ -165,7 +169,7 @@ fn database(config: &Config, problems: &mut Vec<Problem>) {
         problems.push(Problem::new(
             "database.address_advertised",
             format!(
-                "other hosts would be told {}, which is themselves: name the address by which they reach this database",
+                "{} is a loopback address, so other hosts would probe their own database. Set the address that they use to reach this one",
                 database.told_address()
             ),
         ));
@@ -173,11 +177,11 @@ fn database(config: &Config, problems: &mut Vec<Problem>) {
     match (database.adapter, &database.http) {
         (Adapter::Http, None) => problems.push(Problem::new(
             "database.http",
-            "the adapter `http` needs at least health.url",
+            "is required with the `http` adapter: set at least health.url",
         )),
         (Adapter::Aegis, Some(_)) => problems.push(Problem::new(
             "database.http",
-            "belongs to the adapter `http`; this one is `aegis`",
+            "applies only to the `http` adapter, but database.adapter is `aegis`",
         )),
         _ => {}
     }
@@ -186,12 +190,11 @@ fn database(config: &Config, problems: &mut Vec<Problem>) {
 fn release_link(database: &Database, problems: &mut Vec<Problem>) {
     if let Some(link) = &database.release_link {
         if !database.install_path.starts_with(link) || database.install_path == *link {
-            let why = "is not above database.install_path";
+            let why = "must be a parent directory of database.install_path";
             problems.push(Problem::new("database.release_link", why));
         }
         if database.data().is_some_and(|data| data.starts_with(link)) {
-            let why =
-                "lies in the directory that is swapped: every release would begin without data";
+            let why = "is inside database.release_link, so every release would start without the data. Move it outside";
             problems.push(Problem::new("database.data_dir", why));
         }
     }

@@ -39,7 +39,7 @@ fn judged(path: &Path, show: bool, beyond: fn(&Config) -> Vec<String>) -> Exit {
         match toml::to_string(&config) {
             Ok(text) => say::data(text.trim_end()),
             Err(error) => {
-                note!("error: the configuration cannot be printed: {error}");
+                note!("error: failed to print the configuration: {error}");
                 return Exit::Internal;
             }
         }
@@ -51,7 +51,7 @@ fn judged(path: &Path, show: bool, beyond: fn(&Config) -> Vec<String>) -> Exit {
         return Exit::Configuration;
     }
     if !show {
-        note!("{} is sound", path.display());
+        note!("{} is valid", path.display());
         note_loopback(&config);
     }
     Exit::Reached
@@ -70,8 +70,8 @@ pub fn note_loopback(config: &Config) {
     let members = config.listen.members_address();
     if host_is_local(&members) {
         note!(
-            "note: other members are told {members}, which they reach on this machine only; for hosts apart set \
-             listen.members, or listen.members_advertised, to an address of this host"
+            "note: the member address {members} is reachable only on this machine. For a cluster of several hosts, \
+             set listen.members or listen.members_advertised to an address of this host"
         );
     }
 }

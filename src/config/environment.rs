@@ -26,7 +26,7 @@ pub fn parse(text: &str) -> Result<Vec<(String, String)>, Problem> {
     if text.starts_with('\u{feff}') {
         return Err(Problem {
             line: 1,
-            why: "the file begins with a byte order mark: save it as UTF-8 without one".to_owned(),
+            why: "the file starts with a byte order mark; save it as UTF-8 without one".to_owned(),
         });
     }
     let mut reader = Reader {
@@ -44,7 +44,7 @@ pub fn parse(text: &str) -> Result<Vec<(String, String)>, Problem> {
     match state {
         State::Before | State::Comment | State::CommentEscaped => {}
         State::Single | State::Double | State::DoubleEscaped => {
-            return Err(reader.refused("a quote is not closed"));
+            return Err(reader.refused("unterminated quote"));
         }
         _ => reader.end(state)?,
     }
@@ -132,7 +132,7 @@ impl Reader {
         value.truncate(std::mem::take(&mut self.kept));
         let name = name.trim_end();
         if state == State::Name {
-            return Err(self.refused("write NAME=value"));
+            return Err(self.refused("expected NAME=value"));
         }
         let mut letters = name.chars();
         let begins = letters
@@ -141,9 +141,9 @@ impl Reader {
         if !begins || !letters.all(|letter| letter.is_ascii_alphanumeric() || letter == '_') {
             let exported = name.starts_with("export ");
             let why = match exported {
-                true => "systemd leaves out what begins with `export`: write NAME=value".to_owned(),
+                true => "systemd ignores lines that start with `export`; use NAME=value".to_owned(),
                 false => {
-                    format!("`{name}` is no name of a variable, and systemd would leave it out")
+                    format!("`{name}` is not a valid variable name, so systemd would ignore it")
                 }
             };
             return Err(self.refused(&why));

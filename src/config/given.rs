@@ -31,9 +31,9 @@ impl Given {
     /// A variable's text as the file would write it: `true`, `3`, `["--port", "1"]`.
     fn read(text: &str) -> Result<Value, Error> {
         let mut table: toml::Table = toml::from_str(&format!("value = {text}"))
-            .map_err(|_| Error::custom(format!("`{text}` is no value of this kind")))?;
+            .map_err(|_| Error::custom(format!("`{text}` is not a valid TOML value")))?;
         let value = table.remove("value");
-        value.ok_or_else(|| Error::custom("it says nothing"))
+        value.ok_or_else(|| Error::custom("the value is empty"))
     }
 }
 
@@ -109,7 +109,7 @@ impl<'de> Deserializer<'de> for Given {
         match self {
             Self::Variable(text) => visitor.visit_enum(text.into_deserializer()),
             Self::File(value) => value.deserialize_enum(name, variants, visitor),
-            Self::Table(_) => Err(Error::custom(format!("{name} is no table"))),
+            Self::Table(_) => Err(Error::custom(format!("{name} is not a table"))),
         }
     }
 

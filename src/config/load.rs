@@ -146,7 +146,7 @@ impl fmt::Display for Error {
         match self {
             Self::Unreadable { path, why } => write!(
                 f,
-                "the configuration {} cannot be read: {why}; `config example` prints one",
+                "failed to read the configuration {}: {why}. Run `aegis-updates adopt` to create one, or start from `aegis-updates config example`",
                 path.display()
             ),
             Self::Malformed { source, why } => write!(f, "{source}: {why}"),
@@ -156,7 +156,7 @@ impl fmt::Display for Error {
                 nearest: Some(nearest),
             } => write!(
                 f,
-                "{source}: there is no key `{key}`; did you mean `{nearest}`?"
+                "{source}: unknown key `{key}`; did you mean `{nearest}`?"
             ),
             Self::UnknownKey {
                 source,
@@ -164,10 +164,13 @@ impl fmt::Display for Error {
                 nearest: None,
             } => write!(
                 f,
-                "{source}: there is no key `{key}`; `config example` shows all of them"
+                "{source}: unknown key `{key}`; `aegis-updates config example` lists every key"
             ),
             Self::NotATable { variable, key } => {
-                write!(f, "{variable}: `{key}` is a value and has no keys below it")
+                write!(
+                    f,
+                    "{variable}: cannot set `{key}`, because its parent is not a table"
+                )
             }
         }
     }

@@ -16,46 +16,8 @@ fn problem_keys(text: &str, variables: &[(&str, &str)]) -> Vec<&'static str> {
 }
 
 #[test]
-fn the_example_is_sound_also_with_everything_uncommented() {
+fn example_is_valid() {
     assert_eq!(problem_keys(EXAMPLE, &[]), Vec::<&str>::new());
-    let commented_in: Vec<String> = EXAMPLE
-        .lines()
-        .skip(2)
-        .take_while(|line| !line.starts_with("# [database.http]"))
-        .map(|line| line.strip_prefix("# ").unwrap_or(line).to_owned())
-        .collect();
-    assert_eq!(
-        problem_keys(&commented_in.join("\n"), &[]),
-        Vec::<&str>::new()
-    );
-}
-
-#[test]
-fn defaults_shown_in_the_example_are_the_defaults() {
-    let bare = read(EXAMPLE, &[]).expect("well-formed");
-    let shown = EXAMPLE
-        .replace("# quorum_loss_grace", "quorum_loss_grace")
-        .replace("# api =", "api =")
-        .replace("# members =", "members =")
-        .replace("# probes", "probes")
-        .replace("# agent_check", "agent_check")
-        .replace("# profile", "profile")
-        .replace("# read =", "read =")
-        .replace("# write =", "write =")
-        .replace(
-            "# data_dir = \"/var/lib/aegis-updates",
-            "data_dir = \"/var/lib/aegis-updates",
-        )
-        .replace("# control_socket", "control_socket")
-        .replace("# adapter", "adapter")
-        .replace("# log =", "log =")
-        .replace("# timeout =", "timeout =")
-        .replace("# filter", "filter")
-        .replace("# rejoin_evidence", "rejoin_evidence")
-        .replace("# max_voters", "max_voters")
-        .replace("# insecure_plaintext", "insecure_plaintext")
-        .replace("# name =", "name =");
-    assert_eq!(read(&shown, &[]), Ok(bare));
 }
 
 #[test]

@@ -81,7 +81,7 @@ function told(ms) {
 }
 
 const few = (names) => (names.length > 7 ? `${names.slice(0, 5).join(", ")} and ${names.length - 5} more` : names.join(", "));
-const serves = (node) => node.doing === "serves";
+const serves = (node) => node.doing === "serving";
 const person = (actor) => actor.replace(/^(token|person) /, "");
 const capital = (text) => text.charAt(0).toUpperCase() + text.slice(1);
 
@@ -224,7 +224,7 @@ function showNodes(nodes, steps) {
       : node.for_ms >= 1000 ? ` (${told(node.for_ms)})` : "";
     const balancer = node.in_balancer == null ? "" : node.in_balancer ? "in" : "out";
     const title = { in: "In rotation", out: "Out of rotation" }[balancer] ?? "Daemon unreachable";
-    const row = element("li", { className: /^(is not healthy|does not serve)/.test(node.doing) ? "ill" : "" },
+    const row = element("li", { className: /^(unhealthy|not serving)/.test(node.doing) ? "ill" : "" },
       element("span", { className: `dot ${balancer}`, title }),
       element("span", { className: "name", textContent: node.node }),
       element("span", { className: "version", textContent: node.version ?? "-" }),

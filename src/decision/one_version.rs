@@ -128,7 +128,7 @@ fn way_on(state: &State, updates: &[&Plan], release: &Release) -> (Sure, String,
     if state.quarantine.contains_key(&release.sha256) {
         let help = Help {
             when: format!("to allow {version} to be rolled again"),
-            command: format!("aegis-updates release unquarantine {version} --reason WHY"),
+            command: format!("aegis-updates release unquarantine {version} --reason TEXT"),
         };
         return (sure, version.to_string(), help);
     }

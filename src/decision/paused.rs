@@ -162,7 +162,7 @@ fn paused(plan: &Plan, obstacles: &Obstacles) -> Wait {
 /// A database that is down makes none. `stands`: resuming was not offered, because of it.
 fn without_backups(wait: Wait, plan: &Plan, stands: bool) -> Wait {
     let id = plan.id;
-    let pass = format!("aegis-updates plan override {id} snapshot --reason WHY");
+    let pass = format!("aegis-updates plan override {id} snapshot --reason TEXT");
     match plan.overridden.contains(&Gate::Snapshot) {
         true if stands && plan.cost.began_run_ms.is_none() => {
             wait.help("to continue without database backups", resume(plan))

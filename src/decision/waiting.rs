@@ -174,7 +174,7 @@ pub fn gates<'a>(
         }
         let pass = || {
             format!(
-                "aegis-updates plan override {plan} {} --reason WHY",
+                "aegis-updates plan override {plan} {} --reason TEXT",
                 shut.gate
             )
         };
@@ -379,7 +379,7 @@ pub fn disputed(Dispute { version, builder }: &Dispute) -> Wait {
         format!("release {version} is blocked: {builder} built a different binary from its source");
     Wait::new(WaitKind::NeedsPerson, "builders_disagree", None, detail).help(
         "after you notify the release's signer",
-        format!("aegis-updates release quarantine {version} --reason WHY"),
+        format!("aegis-updates release quarantine {version} --reason TEXT"),
     )
 }
 

@@ -70,10 +70,12 @@ impl Problem {
     }
 }
 
-/// Lists every error code with its HTTP status and the fields of its `details`, for the OpenAPI document.
+/// Lists every error code with its HTTP status, the fields of its `details` and its usual remedy.
+///
+/// The OpenAPI document and `docs/reference/error-codes.md` are built from it.
 pub fn catalog() -> Value {
     let mut catalog = json!({});
-    let mut add = |code: &str, status: StatusCode, fields: &[&str]| {
+    let mut add = |code: &str, status: StatusCode, fields: &[&str], remedy: &str| {
         let aliases = DETAIL_ALIASES
             .iter()
             .filter(|(name, _)| fields.contains(name));
@@ -81,25 +83,20 @@ pub fn catalog() -> Value {
             .iter()
             .chain(aliases.map(|(_, alias)| alias))
             .collect();
-        catalog[code] = json!({ "status": status.as_u16(), "details": details });
+        catalog[code] = json!({ "status": status.as_u16(), "details": details, "remedy": remedy });
     };
-    for kind in Kind::ALL {
-        add(kind.code(), kind.status(), &[]);
-    }
-    for (code, kind, fields) in Refusal::CODES {
-        add(code, refused::status(*kind), fields);
+    for (code, kind, fields, remedy) in Refusal::CODES {
+        add(code, refused::status(*kind), fields, remedy);
     }
     let unavailable = [
         Unavailable::QuorumLost,
         Unavailable::NoLeader,
         Unavailable::ShuttingDown,
     ];
-    for code in unavailable
-        .map(unavailable_code)
-        .into_iter()
-        .chain([OUTCOME_UNKNOWN])
-    {
-        add(code, StatusCode::SERVICE_UNAVAILABLE, &[]);
+    let problems = Kind::ALL.iter().map(|kind| kind.problem(""));
+    let problems = problems.chain(unavailable.map(Problem::from));
+    for Problem { status, body, .. } in problems.chain([WriteError::OutcomeUnknown.into()]) {
+        add(&body.code, status, &[], &body.remedy);
     }
     catalog
 }

@@ -55,8 +55,9 @@ macro_rules! refusals {
         }
 
         impl Refusal {
-            /// The code, kind and field names of every refusal.
-            pub const CODES: &[(&str, Kind, &[&str])] = &[$(($code, Kind::$kind, &[$($(stringify!($field)),*)?]),)*];
+            /// The code, kind, field names and remedy template of every refusal.
+            pub const CODES: &[(&str, Kind, &[&str], &str)] =
+                &[$(($code, Kind::$kind, &[$($(stringify!($field)),*)?], $remedy),)*];
 
             /// Stable, snake_case; also the code of the HTTP answer.
             pub const fn code(&self) -> &'static str {
@@ -205,7 +206,7 @@ refusals! {
         "wait for the host to release the slot, which it does when the node is healthy";
     #[error("the host of {node} holds a permit and has not reported the result")]
     PermitOpen { node: NodeName } = "permit_open", Unprocessable, Client,
-        "if you have verified that the host is powered off, run `aegis-updates node release-slot {node} --host-is-off --reason WHY`";
+        "if you have verified that the host is powered off, run `aegis-updates node release-slot {node} --host-is-off --reason TEXT`";
     #[error("node {node} is not drained")]
     NotDrained { node: NodeName } = "not_drained", Conflict, Client,
         "no action is needed; run `aegis-updates status` to see the state of each node";
@@ -257,7 +258,7 @@ refusals! {
         "remove old releases from the repository";
     #[error("release {version} is quarantined: {why}")]
     Quarantined { version: String, why: String } = "quarantined", Unprocessable, Client,
-        "if the cause is fixed, run `aegis-updates release unquarantine {version} --reason WHY` and try again";
+        "if the cause is fixed, run `aegis-updates release unquarantine {version} --reason TEXT` and try again";
     #[error("release {version} cannot be rolled: {why}")]
     Revoked { version: String, why: String } = "revoked", Unprocessable, Client,
         "roll a different release; `aegis-updates release list` lists them";

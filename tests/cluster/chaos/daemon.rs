@@ -179,7 +179,7 @@ fn driver(place: &Place, world: &World, member_service: Arc<MemberService>) -> D
     let ledger = file.load(&place.name).unwrap();
     let switch = match ledger.ready {
         true => Switch::new(State::Ready, "as before this daemon started"),
-        false => Switch::new(State::Drained, "the node is in hand"),
+        false => Switch::new(State::Drained, "the node is being updated"),
     };
     world
         .fleet

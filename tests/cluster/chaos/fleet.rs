@@ -156,7 +156,7 @@ impl Hosts {
             if one.host.ready
                 && !ready
                 && one.relives.is_none()
-                && said.reason == "the node is in hand"
+                && said.reason == "the node is being updated"
             {
                 turned.push(name.clone());
             }

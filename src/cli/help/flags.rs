@@ -1,0 +1,128 @@
+//! Which of the shared flags affect which command.
+
+use clap::Arg;
+
+/// Commands that work on local files and never contact a daemon's API. A group includes its commands.
+const LOCAL: &[&str] = &[
+    "adopt",
+    "cluster init",
+    "cluster join",
+    "cluster recover",
+    "completions",
+    "config",
+    "doctor",
+    "node leave",
+    "release add",
+    "release archive export",
+    "release attest",
+    "release certify",
+    "release init",
+    "release keygen",
+    "release publish",
+    "release renew",
+    "release revoke",
+    "release rotate",
+    "release supersede",
+    "serve",
+];
+
+/// Commands that change nothing in the cluster, and so record no reason.
+const READ_ONLY: &[&str] = &[
+    "admin sign",
+    "cache follow",
+    "cache get",
+    "cache valid",
+    "cluster can-stop",
+    "cluster members",
+    "cluster show",
+    "epoch show",
+    "explain",
+    "journal export",
+    "journal follow",
+    "journal list",
+    "journal verify",
+    "node list",
+    "node logs",
+    "node show",
+    "plan diff",
+    "plan list",
+    "plan preview",
+    "plan show",
+    "policy evaluate",
+    "policy get",
+    "release list",
+    "release show",
+    "release verify",
+    "scope list",
+    "scope partitions",
+    "scope show",
+    "snapshot list",
+    "snapshot status",
+    "status",
+    "token list",
+    "token whoami",
+    "version",
+    "watch",
+];
+
+/// Commands that can ask for confirmation.
+const CONFIRMING: &[&str] = &[
+    "admin replace",
+    "cluster demote",
+    "cluster finalize",
+    "cluster recover",
+    "cluster remove",
+    "cluster replace",
+    "cluster restore",
+    "node drain",
+    "node leave",
+    "node release-slot",
+    "node skip",
+    "plan approve",
+    "plan cancel",
+    "plan continue",
+    "release trust",
+    "restart",
+    "roll",
+    "rollback",
+    "token revoke",
+    "token rotate",
+];
+
+/// The flags of `node drain`. It also accepts the rest of a roll's strategy, but a drain restarts nothing.
+const DRAIN_FLAGS: &[&str] = &[
+    "for",
+    "wait",
+    "allow-downtime",
+    "min-available",
+    "drain-grace",
+    "drain-timeout",
+    "ready-settle",
+];
+
+/// Returns whether the argument affects the command at `path`, such as `node drain`.
+pub fn applies(path: &str, arg: &Arg) -> bool {
+    let is_in = |paths: &[&str]| {
+        let contains = |entry: &&str| format!("{path} ").starts_with(&format!("{entry} "));
+        paths.iter().any(contains)
+    };
+    let Some(flag) = arg.get_long() else {
+        return true;
+    };
+    if !arg.is_global_set() {
+        return path != "node drain" || DRAIN_FLAGS.contains(&flag);
+    }
+    match flag {
+        "help" => true,
+        "yes" => is_in(CONFIRMING),
+        "output" => !is_in(LOCAL) || is_in(&["cluster init", "cluster join"]),
+        "reason" if path == "release revoke" => true,
+        "reason" | "idempotency-key" => !is_in(LOCAL) && !is_in(READ_ONLY),
+        _ => !is_in(LOCAL),
+    }
+}
+
+#[cfg(test)]
+pub fn paths() -> impl Iterator<Item = &'static str> {
+    [LOCAL, READ_ONLY, CONFIRMING].concat().into_iter()
+}
