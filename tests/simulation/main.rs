@@ -12,6 +12,7 @@ mod oracle;
 mod random;
 mod scenarios;
 mod setting;
+mod stored_text;
 mod trace;
 mod way_out;
 mod world;

@@ -1,0 +1,207 @@
+//! Builds a Raft log one command at a time.
+
+use aegis_updates::access::principal::{Principal, Role};
+use aegis_updates::base::digest::Digest;
+use aegis_updates::base::duration::Millis;
+use aegis_updates::base::ids::{MemberId, NodeName, PlanId};
+use aegis_updates::base::limits::RUN_STEP_MAX;
+use aegis_updates::fleet::intent::{Evidence, Permit, PermitKind};
+use aegis_updates::fleet::observation::{Answer, Database, Observation, Report};
+use aegis_updates::machine::commands::{
+    AcceptPermit, AdvanceEpoch, Command, ExecutePlan, Grant, Purpose, Tick,
+};
+use aegis_updates::machine::state::State;
+use aegis_updates::machine::submission::Submission;
+use aegis_updates::plans::spec::{Binary, Release, Spec};
+use aegis_updates::plans::strategy::Strategy;
+
+use super::record::committed;
+use super::{Entry, Payload};
+use crate::setting::plain;
+use crate::world::World;
+
+pub const PLAN: PlanId = PlanId(1);
+
+/// A log under construction, led by `n1`, and the state that it has produced so far.
+pub struct Log {
+    pub entries: Vec<Entry>,
+    pub state: State,
+    pub wall_ms: u64,
+    pub reason: Option<String>,
+}
+
+impl Log {
+    /// Simulates a healthy cluster until just before its operator creates the first plan.
+    pub fn formed(hosts: usize) -> Self {
+        let mut setting = plain(hosts);
+        setting.voters = 3;
+        let mut world = World::new(1, setting, false);
+        world.form();
+        world.run_until(2_500, |_| false);
+        Self {
+            entries: committed(&world),
+            wall_ms: world.oracle.state.head.clock.wall_ms,
+            state: world.oracle.state,
+            reason: None,
+        }
+    }
+
+    fn append(&mut self, actor: Principal, elapsed_ms: u64, command: Command) {
+        let entry = Entry {
+            term: self.state.head.term.number,
+            leader: MemberId(1),
+            payload: Payload::Submission(Box::new(Submission {
+                elapsed_ms,
+                run_ms: None,
+                wall_ms: self.wall_ms,
+                actor,
+                reason: self.reason.take(),
+                request: None,
+                command,
+            })),
+            expected: None,
+        };
+        entry.apply(&mut self.state);
+        self.entries.push(entry);
+    }
+
+    pub fn operator(&mut self, command: impl Into<Command>) {
+        let (id, role) = ("anna".to_owned(), Role::Admin);
+        self.append(Principal::Token { id, role }, 0, command.into());
+    }
+
+    pub fn member(&mut self, number: u64, command: impl Into<Command>) {
+        let member = MemberId(number);
+        self.append(Principal::Member { member }, 0, command.into());
+    }
+
+    pub fn wait(&mut self, time: Millis) {
+        for _ in 0..time.0.div_ceil(RUN_STEP_MAX.0) {
+            let member = MemberId(1);
+            let tick = Tick::after(0).into();
+            self.append(Principal::Member { member }, RUN_STEP_MAX.0, tick);
+        }
+    }
+
+    pub fn advance_epoch(&mut self) {
+        let from = self.state.head.identity_epoch;
+        self.operator(AdvanceEpoch { from });
+    }
+
+    /// Creates an update, or a restart if there is no release.
+    pub fn create(&mut self, release: Option<Release>, strategy: Strategy) {
+        self.operator(Command::CreatePlan(Spec {
+            release,
+            drain_ms: None,
+            nodes: None,
+            strategy,
+            data: Default::default(),
+        }));
+    }
+
+    pub fn start(&mut self, release: Option<Release>, strategy: Strategy) {
+        self.create(release, strategy);
+        self.operator(ExecutePlan {
+            plan: PlanId(self.state.head.next_plan),
+            revision: None,
+            basis: None,
+        });
+    }
+
+    pub fn stage(&mut self, release: Option<Release>, strategy: Strategy) {
+        self.start(release, strategy);
+        for number in 1..=3 {
+            let database = self.database(number);
+            let rollback_target = Binary {
+                version: database.version.clone().unwrap(),
+                digest: database.digest.unwrap(),
+            };
+            self.report(number, database, Report::Preflight { rollback_target });
+            self.respond(number, Answer::Staged);
+        }
+    }
+
+    pub fn grant(&mut self, number: u64, purpose: Purpose) {
+        let healthy = |node: &NodeName| Evidence {
+            node: node.clone(),
+            healthy: true,
+            age_ms: 0,
+        };
+        let grant = Grant {
+            plan: PLAN,
+            revision: self.state.plans[&PLAN].revision,
+            node: name(number),
+            after: self.state.nodes[&name(number)].generation,
+            purpose,
+            evidence: self.state.nodes.keys().map(healthy).collect(),
+            others: None,
+        };
+        self.member(1, grant);
+    }
+
+    pub fn permit(&mut self, number: u64, kind: PermitKind) {
+        let node = name(number);
+        let permit = Permit {
+            generation: self.state.nodes[&node].generation,
+            kind,
+            attempt: 1,
+        };
+        self.member(number, AcceptPermit { node, permit });
+    }
+
+    /// Takes a node as far as its restart permit.
+    pub fn restart(&mut self, number: u64) {
+        self.grant(number, Purpose::Update);
+        self.permit(number, PermitKind::Drain);
+        self.permit(number, PermitKind::Restart);
+    }
+
+    fn database(&self, number: u64) -> Database {
+        self.state.nodes[&name(number)].database.clone()
+    }
+
+    fn report(&mut self, number: u64, database: Database, report: Report) {
+        let node = &self.state.nodes[&name(number)];
+        let observation = Observation {
+            node: name(number),
+            generation: node.generation,
+            sequence: node.sequence + 1,
+            database,
+            report,
+        };
+        self.member(number, observation);
+    }
+
+    pub fn respond(&mut self, number: u64, answer: Answer) {
+        let (database, acted) = (self.database(number), true);
+        self.report(number, database, Report::Answered { answer, acted });
+    }
+
+    /// Responds with a database that now runs this binary and reports the new version.
+    pub fn run(&mut self, number: u64, binary: Digest, answer: Answer) {
+        let database = Database {
+            digest: Some(binary),
+            installed: Some(binary),
+            version: Some(release().version.to_string()),
+            ..self.database(number)
+        };
+        let acted = true;
+        self.report(number, database, Report::Answered { answer, acted });
+    }
+}
+
+pub fn name(number: u64) -> NodeName {
+    format!("n{number}").parse().unwrap()
+}
+
+pub fn release() -> Release {
+    Release {
+        version: "1.1.0".parse().unwrap(),
+        url: "http://origin/new".to_owned(),
+        sha256: Digest::of(b"new"),
+        upgrades_from: None,
+        back_up_data: false,
+        hard_fork: false,
+        irreversible: false,
+    }
+}

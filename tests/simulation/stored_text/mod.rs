@@ -1,0 +1,116 @@
+//! Checks that `apply` computes the same state and journal at cluster version 1 as older releases.
+//!
+//! The fixture holds Raft entries and the hashes that resulted from them. If the test fails, this
+//! build would diverge from an older daemon in the same cluster. Fix the code, not the fixture.
+//! See `machine::stored_text`.
+
+mod builder;
+mod record;
+mod scripts;
+
+use std::path::PathBuf;
+
+use aegis_updates::base::digest::Digest;
+use aegis_updates::base::ids::MemberId;
+use aegis_updates::base::version::Cluster;
+use aegis_updates::journal::record::Record;
+use aegis_updates::machine::apply::{apply, apply_first_of_term, apply_membership};
+use aegis_updates::machine::image;
+use aegis_updates::machine::state::State;
+use aegis_updates::machine::submission::{Position, Submission};
+use flate2::read::GzDecoder;
+use serde::{Deserialize, Serialize};
+
+/// The log of one cluster, from its first entry.
+#[derive(Serialize, Deserialize)]
+struct Recording {
+    name: String,
+    entries: Vec<Entry>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+struct Entry {
+    term: u64,
+    leader: MemberId,
+    payload: Payload,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    expected: Option<Checkpoint>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+enum Payload {
+    Blank,
+    Membership {
+        voters: Vec<MemberId>,
+        members: Vec<MemberId>,
+        joint: bool,
+    },
+    Submission(Box<Submission>),
+}
+
+/// The result of applying a log up to and including one entry.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+struct Checkpoint {
+    journal_chain: Digest,
+    state_digest: Digest,
+}
+
+impl Entry {
+    fn apply(&self, state: &mut State) -> Vec<Record> {
+        let position = Position {
+            index: state.head.applied + 1,
+            term: self.term,
+            leader: self.leader,
+        };
+        match &self.payload {
+            Payload::Blank => {
+                apply_first_of_term(state, position);
+                Vec::new()
+            }
+            Payload::Membership {
+                voters,
+                members,
+                joint,
+            } => apply_membership(state, position, voters, members, *joint),
+            Payload::Submission(submission) => apply(state, position, submission).facts,
+        }
+    }
+}
+
+impl Checkpoint {
+    fn of(state: &State) -> Self {
+        Self {
+            journal_chain: state.head.journal.chain,
+            state_digest: image::digest(state).expect("failed to encode the state"),
+        }
+    }
+}
+
+fn fixture_path() -> PathBuf {
+    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/simulation/stored_text/version-1.json.gz")
+}
+
+#[test]
+fn version_1_logs_produce_the_recorded_state_and_journal() {
+    let fixture = std::fs::read(fixture_path()).unwrap();
+    let json = std::io::read_to_string(GzDecoder::new(fixture.as_slice())).unwrap();
+    let recordings: Vec<Recording> = serde_json::from_str(&json).unwrap();
+    assert!(!recordings.is_empty());
+    for Recording { name, entries } in recordings {
+        let mut state = State::default();
+        for entry in &entries {
+            let records = entry.apply(&mut state);
+            if let Some(expected) = &entry.expected {
+                let index = state.head.applied;
+                let facts: Vec<_> = records.iter().map(|record| &record.fact).collect();
+                assert_eq!(
+                    &Checkpoint::of(&state),
+                    expected,
+                    "{name} diverged at or before entry {index}, which recorded {facts:#?}"
+                );
+            }
+        }
+        assert!(entries.last().is_some_and(|last| last.expected.is_some()));
+        assert_eq!(state.head.version, Cluster::FIRST, "{name}");
+    }
+}

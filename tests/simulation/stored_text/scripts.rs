@@ -1,0 +1,287 @@
+//! Scripted logs for the messages that random seeds rarely or never produce.
+
+use aegis_updates::base::digest::Digest;
+use aegis_updates::base::duration::Millis;
+use aegis_updates::base::failure::Class;
+use aegis_updates::base::ids::{MemberId, SnapshotId};
+use aegis_updates::base::limits::{
+    DATABASE_BACKUP_MAX, FENCE_MAX, PENDING_EXPIRY, RUN_STEP_MAX, SNAPSHOT_WAIT_MAX,
+};
+use aegis_updates::fleet::intent::PermitKind;
+use aegis_updates::fleet::observation::{Answer, Rejoin};
+use aegis_updates::machine::commands::edit_plan::Source;
+use aegis_updates::machine::commands::*;
+use aegis_updates::plans::plan::Direction;
+use aegis_updates::plans::progress::Step;
+use aegis_updates::plans::strategy::{OnNodeFailure, Strategy};
+use aegis_updates::releases::quarantine::Revocation;
+use aegis_updates::releases::repository::{Metadata, Repository};
+
+use super::Entry;
+use super::builder::{Log, PLAN, name, release};
+
+const UPDATED: Answer = Answer::Updated {
+    rejoin: Rejoin::Peers,
+};
+const ROLLED_BACK: Answer = Answer::RolledBack {
+    rejoin: Rejoin::Peers,
+};
+
+pub fn all() -> Vec<(&'static str, Vec<Entry>)> {
+    macro_rules! scripts {
+        ($($script:ident on $hosts:literal,)*) => {
+            vec![$({
+                let mut log = Log::formed($hosts);
+                $script(&mut log);
+                (stringify!($script), log.entries)
+            },)*]
+        };
+    }
+    scripts! {
+        aborted_snapshots on 3,
+        membership_changes on 9,
+        edits_and_expiry on 3,
+        alarm on 3,
+        quarantines on 3,
+        epoch_fence on 3,
+        operator_actions on 3,
+        unconfirmed_responses on 3,
+        two_canaries on 3,
+        cancelled_hard_fork on 3,
+        partly_reverted_restart on 3,
+        rollback_before_retry on 3,
+        changed_after_update on 3,
+        cancelled_without_response on 3,
+    }
+}
+
+fn aborted_snapshots(log: &mut Log) {
+    let propose = |log: &mut Log, expected, databases: &[u64]| {
+        log.operator(ProposeSnapshot {
+            epoch: None,
+            expected,
+            databases: databases.iter().copied().map(name).collect(),
+        });
+        SnapshotId(log.state.head.next_snapshot)
+    };
+    let snapshot = propose(log, None, &[]);
+    log.operator(AbortSnapshot { snapshot });
+    propose(log, None, &[]);
+    log.wait(FENCE_MAX);
+    propose(log, None, &[]);
+    log.advance_epoch();
+    let snapshot = propose(log, Some(Digest::of(b"expected")), &[]);
+    for number in [1, 2] {
+        let approval = ApproveSnapshot {
+            snapshot,
+            node: name(number),
+            found: Digest::of(b"found"),
+            signed: None,
+        };
+        log.member(number, approval);
+    }
+    propose(log, None, &[2]);
+    log.wait(DATABASE_BACKUP_MAX);
+    let strategy = Strategy {
+        snapshot: true,
+        ..Strategy::default()
+    };
+    log.stage(Some(release()), strategy);
+    let backup = NoteBackup {
+        snapshot: SnapshotId(log.state.head.next_snapshot),
+        node: name(2),
+        made: Err("disk full".to_owned()),
+    };
+    log.member(2, backup);
+    log.wait(RUN_STEP_MAX);
+    let change = Change::Demote { node: name(3) };
+    log.operator(OpenMembership { change });
+    propose(log, None, &[]);
+    log.wait(SNAPSHOT_WAIT_MAX);
+}
+
+fn membership_changes(log: &mut Log) {
+    let [known, unknown] = [2, 99].map(MemberId);
+    for change in [
+        Change::Add { member: known },
+        Change::Add { member: unknown },
+        Change::Promote { node: name(9) },
+        Change::Remove {
+            node: name(9),
+            reachable: true,
+        },
+    ] {
+        log.operator(OpenMembership { change });
+        log.member(1, CloseMembership { done: false });
+    }
+    log.operator(LabelNode {
+        node: name(2),
+        set: vec!["role=replica".parse().unwrap()],
+        remove: Vec::new(),
+    });
+    log.start(Some(release()), Strategy::default());
+    let lost = (2..=9).map(name).collect();
+    log.member(1, LoseQuorum { plan: PLAN, lost });
+}
+
+fn edits_and_expiry(log: &mut Log) {
+    log.create(Some(release()), Strategy::default());
+    let mut deadlines = Strategy::default().deadlines;
+    deadlines.verify = Millis::seconds(600);
+    log.operator(EditPlan {
+        plan: PLAN,
+        deadlines,
+        source: Some(Source {
+            url: "http://origin/other".to_owned(),
+            sha256: Digest::of(b"other"),
+        }),
+        revision: None,
+    });
+    log.wall_ms += PENDING_EXPIRY.0 + 1;
+    log.create(Some(release()), Strategy::default());
+}
+
+/// Grants a node that never reported a rollback target.
+fn alarm(log: &mut Log) {
+    log.start(Some(release()), Strategy::default());
+    for number in 1..=3 {
+        log.respond(number, Answer::Staged);
+    }
+    log.grant(2, Purpose::Update);
+}
+
+fn quarantines(log: &mut Log) {
+    log.start(Some(release()), Strategy::default());
+    let (sha256, version) = (release().sha256, release().version.to_string());
+    let revocation = Revocation {
+        version: version.clone(),
+        reason: "loses writes".to_owned(),
+    };
+    log.operator(QuarantineRelease { sha256, version });
+    let repository = Repository {
+        url: "http://origin/repository/".to_owned(),
+        metadata: Metadata {
+            revoked: [(sha256, revocation)].into(),
+            ..Metadata::default()
+        },
+        product: "aegis-server".to_owned(),
+        root: String::new(),
+        window: None,
+        cohorts: Default::default(),
+    };
+    log.operator(TrustRepository { repository });
+}
+
+fn epoch_fence(log: &mut Log) {
+    log.start(Some(release()), hard_fork());
+    log.advance_epoch();
+}
+
+fn operator_actions(log: &mut Log) {
+    log.start(Some(release()), Strategy::default());
+    let (plan, node, direction) = (PLAN, name(3), None);
+    log.operator(SkipNode { plan, node });
+    log.operator(HoldRolls { ttl_ms: 1 });
+    log.operator(PausePlan { plan });
+    log.operator(ResumePlan { plan, direction });
+    log.reason = Some("maintenance".to_owned());
+    log.member(1, PausePlan { plan });
+}
+
+/// Hosts report success without the evidence for it.
+fn unconfirmed_responses(log: &mut Log) {
+    log.stage(Some(release()), Strategy::default());
+    log.restart(2);
+    log.run(2, Digest::of(b"unknown"), UPDATED);
+    log.grant(2, Purpose::Rollback { marked: false });
+    log.respond(2, ROLLED_BACK);
+    let strategy = Strategy {
+        allow_drift: true,
+        ..Strategy::default()
+    };
+    log.start(None, strategy);
+    log.respond(3, ROLLED_BACK);
+}
+
+fn two_canaries(log: &mut Log) {
+    let strategy = Strategy {
+        canary: 2,
+        ..Strategy::default()
+    };
+    log.stage(Some(release()), strategy);
+    for number in [2, 3] {
+        log.restart(number);
+        log.run(number, release().sha256, UPDATED);
+    }
+}
+
+fn cancelled_hard_fork(log: &mut Log) {
+    log.stage(Some(release()), hard_fork());
+    for number in [2, 3] {
+        log.grant(number, Purpose::Update);
+    }
+    log.permit(2, PermitKind::Drain);
+    log.operator(CancelPlan { plan: PLAN });
+}
+
+fn partly_reverted_restart(log: &mut Log) {
+    let strategy = Strategy {
+        on_node_failure: OnNodeFailure::RollbackNode,
+        ..Strategy::default()
+    };
+    log.stage(None, strategy);
+    log.restart(2);
+    log.respond(2, UPDATED);
+    log.restart(3);
+    log.respond(3, failed());
+}
+
+fn rollback_before_retry(log: &mut Log) {
+    let strategy = Strategy {
+        on_node_failure: OnNodeFailure::Pause,
+        ..Strategy::default()
+    };
+    log.stage(Some(release()), strategy);
+    log.restart(2);
+    log.run(2, release().sha256, failed());
+    let (plan, node) = (PLAN, name(2));
+    log.operator(RetryNode { plan, node });
+    let direction = Some(Direction::Back);
+    log.operator(ResumePlan { plan, direction });
+}
+
+fn changed_after_update(log: &mut Log) {
+    log.stage(Some(release()), Strategy::default());
+    log.restart(2);
+    log.run(2, release().sha256, UPDATED);
+    log.run(2, Digest::of(b"unknown"), UPDATED);
+}
+
+fn cancelled_without_response(log: &mut Log) {
+    let strategy = Strategy {
+        rollback_deadline: Millis::seconds(1),
+        ..Strategy::default()
+    };
+    log.stage(Some(release()), strategy);
+    log.restart(2);
+    log.operator(CancelPlan { plan: PLAN });
+    log.wait(RUN_STEP_MAX);
+}
+
+fn hard_fork() -> Strategy {
+    Strategy {
+        hard_fork: true,
+        max_unavailable: 3,
+        min_available: Some(0),
+        allow_downtime: true,
+        ..Strategy::default()
+    }
+}
+
+fn failed() -> Answer {
+    Answer::Failed {
+        step: Step::Verifying,
+        class: Class::HealthGateFailed,
+        detail: "HTTP 503".to_owned(),
+    }
+}
