@@ -70,8 +70,8 @@ pub fn apply(state: &mut State, position: Position, submission: &Submission) -> 
         // The leader had applied nothing for that long when it made this entry, though ticks were due: it was frozen
         // together with the others, and may lose its term before its next tick tells of it.
         true => {
-            let what = "its leader applied no entry";
-            judge_gap(state, &mut context, *elapsed_ms, what)
+            let what = state.stored_text().leader_stalled();
+            judge_gap(state, &mut context, *elapsed_ms, &what)
         }
         false => Ok(()),
     };
@@ -189,11 +189,12 @@ fn alarm(state: &mut State, context: &mut Context<'_>, detail: &str) {
     context.facts.push(Fact::Alarm {
         detail: detail.to_owned(),
     });
+    let text = state.stored_text();
     for id in state.live_plan_ids() {
         // One that is paused already stays so.
         let _ = move_plan(state, context, id, |plan| {
             plan.pause(false)?;
-            plan.detail = Some(format!("an alarm: {detail}"));
+            plan.detail = Some(text.alarm(detail));
             Ok(())
         });
     }

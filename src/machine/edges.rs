@@ -116,10 +116,11 @@ pub fn turn_by_itself(
     let written = state.plan(id)?.written_since(&turn.scope);
     let written: Vec<&str> = written.into_iter().map(NodeName::as_str).collect();
     let written = few(&written);
+    let text = state.stored_text();
     move_plan(state, context, id, |plan| {
         if plan.past_no_return {
             plan.pause(turn.class == Class::QuorumLost)?;
-            plan.detail = Some(format!("{why}; there is no way back from this release"));
+            plan.detail = Some(text.irreversible(why));
             return Ok(());
         }
         if written.is_empty() {
@@ -128,9 +129,7 @@ pub fn turn_by_itself(
             return Ok(());
         }
         plan.pause(turn.class == Class::QuorumLost)?;
-        plan.detail = Some(format!(
-            "{why}; going back would give up what clients wrote on {written} since the update"
-        ));
+        plan.detail = Some(text.rollback_loses_writes(why, written));
         Ok(())
     })
 }

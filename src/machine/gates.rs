@@ -93,7 +93,7 @@ fn slot(state: &State, plan: &Plan, candidate: &Node) -> Result<(), BlockedGate>
     if holders.len() < slots_max(state, plan) as usize {
         return Ok(());
     }
-    let detail = format!("not back in service yet: {}", few(&holders));
+    let detail = format!("waiting for {} to return to service", few(&holders));
     Err(BlockedGate::new(Gate::Slot, detail))
 }
 
@@ -115,7 +115,10 @@ fn canaries(plan: &Plan, candidate: &Node) -> Result<(), BlockedGate> {
     if first.len() < wanted {
         return Ok(());
     }
-    let detail = format!("you look at {} first", few(&first));
+    let detail = format!(
+        "waiting for the canary stage on {} to be confirmed",
+        few(&first)
+    );
     Err(BlockedGate::new(Gate::Slot, detail))
 }
 
@@ -148,7 +151,7 @@ fn slot_to_go_back(
         Some(held) if held.was_healthy => Ok(()),
         Some(_) if budget_has_room(state, &node.name, slots_max(state, plan)) => Ok(()),
         Some(_) => {
-            let detail = "it has recovered, and another node is out of service";
+            let detail = "the node has recovered, so its rollback waits until another node returns to service";
             Err(BlockedGate::new(Gate::Slot, detail))
         }
         None => {
@@ -197,7 +200,7 @@ pub fn databases(
         "databases are"
     };
     let detail = format!(
-        "{counted} {are} known to serve beside {}, and {needed} must",
+        "{counted} {are} known to be healthy besides {}; the minimum is {needed}",
         candidate.name
     );
     Err(BlockedGate::new(Gate::Databases, detail))
@@ -254,7 +257,7 @@ fn previous_wave(
         is_earlier(*name) && !done
     });
     behind.map_or(Ok(()), |(other, _)| {
-        let detail = format!("{other} of an earlier zone is not updated");
+        let detail = format!("{other} is in an earlier zone and has not been updated");
         Err(BlockedGate::new(Gate::PreviousWave, detail))
     })
 }
@@ -269,7 +272,7 @@ pub fn membership(state: &State, plan: &Plan, node: &Node) -> Result<(), Blocked
         return shut("a membership change is in progress".to_owned());
     }
     if plan.kind == Kind::Drain && !membership.members.contains(&node.member) {
-        return shut(format!("the daemon of {} was never heard", node.name));
+        return shut(format!("the daemon on {} has never connected", node.name));
     }
     Ok(())
 }
@@ -283,12 +286,12 @@ pub fn handoff(state: &State, leader: Option<MemberId>, node: &Node) -> Result<(
     let leads = leader == Some(node.member);
     let excused = state.head.membership.voters.len() <= 1 || state.head.term.handoff_failed;
     if leads && node.slot.is_none() && !excused {
-        let detail = "this node's member leads; leadership is handed over first";
+        let detail = "this node's host is the leader and must transfer leadership first";
         return Err(BlockedGate::new(Gate::Handoff, detail));
     }
     Ok(())
 }
 
 fn unheard(gate: Gate, node: &NodeName) -> BlockedGate {
-    BlockedGate::new(gate, format!("the host of {node} was not heard lately"))
+    BlockedGate::new(gate, format!("host {node} has not reported recently"))
 }

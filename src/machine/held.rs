@@ -40,10 +40,10 @@ fn window(state: &State, plan: &Plan) -> Result<(), BlockedGate> {
     let detail = match window.left_ms(now) {
         Some(left) if left >= needed => return Ok(()),
         Some(left) => format!(
-            "nodes are taken {window} (UTC), which begins again in {begins_in}; the {} left now are too short",
+            "the update window {window} (UTC) closes in {}, which is too soon; it reopens in {begins_in}",
             told(left)
         ),
-        None => format!("nodes are taken {window} (UTC), which begins in {begins_in}"),
+        None => format!("the update window {window} (UTC) opens in {begins_in}"),
     };
     Err(BlockedGate::new(Gate::Window, detail))
 }
@@ -69,6 +69,6 @@ pub fn hold(state: &State) -> Result<(), BlockedGate> {
         true => String::new(),
         false => format!(" (also held by {})", few(&others)),
     };
-    let detail = format!("nothing is rolled for {left}, says {by}: {why}{also}");
+    let detail = format!("rolls are held by {by} for another {left}: {why}{also}");
     Err(BlockedGate::new(Gate::Hold, detail))
 }

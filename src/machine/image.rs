@@ -48,11 +48,11 @@ pub fn restore(rows: impl Iterator<Item = Stored>) -> Result<State, String> {
         } else {
             let mut tables = state.tables_mut().into_iter();
             let table = tables.find(|table| table.kind() == kind);
-            let table = table.ok_or_else(|| format!("a row of unknown kind: {text}"))?;
+            let table = table.ok_or_else(|| format!("row {text} has an unknown kind"))?;
             table.read(&text, &value)?
         };
         if own != key {
-            return Err(format!("row {text} holds what belongs elsewhere"));
+            return Err(format!("the content of row {text} does not match its key"));
         }
     }
     Ok(state)

@@ -30,6 +30,7 @@ pub mod snapshots;
 pub mod standing;
 pub mod starting;
 pub mod state;
+pub mod stored_text;
 pub mod submission;
 pub mod table;
 

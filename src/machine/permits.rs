@@ -58,7 +58,7 @@ pub fn may_permit(state: &State, node: &Node, permit: &Permit) -> Result<(), Ref
     // A node that was skipped or has failed is no longer the plan's to disrupt.
     match plan.nodes.get(&node.name) {
         Some(progress) if !fits(&progress.status) => {
-            Err(wrong_node(&node.name, &progress.status, "begin"))
+            Err(wrong_node(&node.name, &progress.status, "get a permit"))
         }
         _ => Ok(()),
     }

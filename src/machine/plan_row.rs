@@ -55,9 +55,12 @@ impl Row for Plan {
     }
 
     fn read_part(&mut self, name: &str, value: &[u8]) -> Result<(), String> {
-        let node = name
-            .parse()
-            .map_err(|_| format!("plan {} has a row for `{name}`, which is no name", self.id))?;
+        let node = name.parse().map_err(|_| {
+            format!(
+                "plan {} has a row with the invalid node name `{name}`",
+                self.id
+            )
+        })?;
         self.nodes.insert(node, decode(name, value)?);
         Ok(())
     }

@@ -48,10 +48,10 @@ pub const fn epoch_fence(state: &State, plan: &Plan) -> Result<(), Refusal> {
 pub fn snapshot_gate(state: &State, plan: &Plan) -> Result<(), BlockedGate> {
     let detail = match plan.snapshot.map(|id| state.snapshots.get(&id)) {
         None if plan.strategy.snapshot => {
-            "each database makes a backup before the first node is taken".to_owned()
+            "waiting for the database backups that precede the first node update".to_owned()
         }
         Some(Some(known)) if !matches!(known.status, Status::Committed { .. }) => {
-            format!("snapshot {} is not taken yet", known.id)
+            format!("waiting for state snapshot {} to complete", known.id)
         }
         // One that is forgotten was taken: the plan keeps none that was given up.
         _ => return Ok(()),
@@ -79,9 +79,10 @@ pub fn take_snapshot(
         };
         if let Status::Aborted { why } = known.status {
             state.plan_mut(plan.id)?.snapshot = None;
+            let detail = state.stored_text().snapshot_failed(why);
             return move_plan(state, context, plan.id, |plan| {
                 plan.pause(false)?;
-                plan.detail = Some(format!("its snapshot was not taken: {why}"));
+                plan.detail = Some(detail);
                 Ok(())
             });
         }

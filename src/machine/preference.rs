@@ -38,7 +38,7 @@ pub fn caution(state: &State, spec: &Spec) -> Option<String> {
     };
     let name = &state.scopes.values().find(says_it)?.name;
     Some(format!(
-        "scope {name} says, in place of --on-node-failure: {}",
+        "scope {name} overrides --on-node-failure: {}",
         preference.told()
     ))
 }

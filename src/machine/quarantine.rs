@@ -34,7 +34,7 @@ pub fn put(state: &mut State, context: &mut Context<'_>, quarantine: Quarantine)
     context.facts.push(Fact::Quarantined {
         version: quarantine.version.clone(),
         sha256: quarantine.sha256,
-        why: quarantine.to_string(),
+        why: state.stored_text().quarantine(&quarantine),
     });
     state.quarantine.insert(quarantine);
     true

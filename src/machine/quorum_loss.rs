@@ -18,7 +18,7 @@ pub fn quorum_was_lost(
     id: PlanId,
     cause: String,
 ) -> Result<(), Refusal> {
-    let run_ms = state.run_ms();
+    let (run_ms, text) = (state.run_ms(), state.stored_text());
     let plan = state.plan(id)?;
     if plan.kind == Kind::Drain {
         // It has changed nothing that could be to blame.
@@ -36,9 +36,7 @@ pub fn quorum_was_lost(
                     let plan = state.plan_mut(id)?;
                     plan.notice_until_run_ms =
                         Some(run_ms.saturating_add(plan.strategy.rollback_notice.0));
-                    plan.detail = Some(format!(
-                        "quorum was lost ({cause}); everything is taken back unless it is paused"
-                    ));
+                    plan.detail = Some(text.rollback_notice(cause));
                     Ok(())
                 }
                 OnQuorumLoss::RollbackAll | OnQuorumLoss::Pause => {

@@ -59,7 +59,11 @@ pub fn check_request(
             && runs != lies
             && !strategy.allow_drift
         {
-            let detail = format!("{} runs, {} is installed", runs.short(), lies.short());
+            let detail = format!(
+                "{} is running, but {} is installed",
+                runs.short(),
+                lies.short()
+            );
             return Err(Refusal::Drift {
                 node: name.clone(),
                 detail,
@@ -133,13 +137,13 @@ pub fn check_budget(state: &State, strategy: &Strategy) -> Result<(), Refusal> {
     let (nodes, down) = (state.nodes.len(), strategy.max_unavailable as usize);
     if down == 0 {
         return Err(Refusal::QuorumUnsafe {
-            detail: "max_unavailable is 0, so no node could ever be taken".to_owned(),
+            detail: "max_unavailable is 0, so no node can be updated".to_owned(),
         });
     }
     let floor = strategy.min_available_of(nodes);
     if nodes.saturating_sub(1) < floor {
         return Err(Refusal::QuorumUnsafe {
-            detail: format!("min_available is {floor} of {nodes} nodes"),
+            detail: format!("min_available is {floor} of {nodes} nodes, so no node can be stopped"),
         });
     }
     if nodes > 1 && down >= nodes && floor == 0 && !strategy.allow_downtime {
@@ -155,7 +159,7 @@ pub fn check_budget(state: &State, strategy: &Strategy) -> Result<(), Refusal> {
     let is_short = voters >= 3 && nodes.saturating_sub(down) < majority(voters);
     // Only databases stop then, and all of them.
     if is_short && !strategy.hard_fork {
-        let detail = format!("with {down} hosts down there is no majority of {voters} voters");
+        let detail = format!("with {down} hosts down, the {voters} voters would have no majority");
         return Err(Refusal::QuorumUnsafe { detail });
     }
     Ok(())

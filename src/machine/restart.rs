@@ -33,7 +33,7 @@ pub fn targets(
             Some(binary) => drop(targets.insert(name.clone(), binary)),
             None => {
                 let detail = format!(
-                    "the database of {name} does not say what it runs, so nobody could tell whether it came back well"
+                    "the binary or version of the database on {name} is unknown, so its restart cannot be verified"
                 );
                 blocked.push(BlockedGate::new(Gate::Databases, detail));
             }

@@ -82,7 +82,8 @@ fn leave_quarantined(
     let Some(quarantine) = state.quarantine.get(&release.sha256) else {
         return Ok(());
     };
-    let why = format!("{} is not rolled any more: {quarantine}", release.version);
+    let text = state.stored_text();
+    let why = text.release_quarantined(&release.version, text.quarantine(quarantine));
     let class = match quarantine.is_revoked() {
         true => Class::ReleaseRevoked,
         false => Class::ManualRollbackRequested,
@@ -108,9 +109,10 @@ fn leave_old_epoch(
     plan: &Plan,
 ) -> Result<(), Refusal> {
     match preconditions::epoch_fence(state, plan) {
-        Err(fenced) if is_untouched(state, plan) => move_plan(state, context, plan.id, |plan| {
-            plan.fail(fenced.to_string())
-        }),
+        Err(Refusal::EpochFenced { made, now, .. }) if is_untouched(state, plan) => {
+            let why = state.stored_text().epoch_fenced(plan.id, made, now);
+            move_plan(state, context, plan.id, |plan| plan.fail(why))
+        }
         _ => Ok(()),
     }
 }
@@ -152,7 +154,7 @@ fn strayed(
         None => plan.nodes.join(&state.nodes).filter_map(left).collect(),
     };
     for (name, class, runs) in left {
-        let detail = format!("it was updated, and is on {} again", runs.short());
+        let detail = state.stored_text().binary_changed(runs.short());
         fail(state, context, plan.id, &name, class, &detail)?;
     }
     Ok(())
@@ -274,7 +276,7 @@ fn leave_no_half(state: &mut State, context: &mut Context<'_>, plan: &Plan) -> R
     let why = plan
         .detail
         .clone()
-        .unwrap_or_else(|| "somebody stopped it".to_owned());
+        .unwrap_or_else(|| state.stored_text().hard_fork_stopped());
     turn_by_itself(state, context, plan.id, turn, why)
 }
 
@@ -295,7 +297,7 @@ fn count_retried_in(
         .map(|(name, _)| name.clone())
         .collect();
     for name in left {
-        let detail = "the plan turned before it was tried again".to_owned();
+        let detail = state.stored_text().retry_superseded();
         move_node(state, context, plan.id, &name, |status| {
             status.fail(Class::ManualRollbackRequested, detail)
         })?;
@@ -371,11 +373,10 @@ fn wait_after_canary(
     if !is_due || in_hand(state, plan).is_some() {
         return Ok(());
     }
-    let detail = format!(
-        "{} went first, and {} well",
-        few(&first),
-        if first.len() == 1 { "is" } else { "are" }
-    );
+    let detail = match first.as_slice() {
+        [node] => state.stored_text().canary_healthy(node),
+        nodes => state.stored_text().canaries_healthy(few(nodes)),
+    };
     move_plan(state, context, plan.id, |plan| {
         plan.pause(false)?;
         plan.canary = Canary::Waits;

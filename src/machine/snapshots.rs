@@ -85,10 +85,11 @@ pub fn settle(state: &mut State, context: &mut Context<'_>) {
 }
 
 fn ended(state: &State, snapshot: &Snapshot) -> Option<Status> {
+    let text = state.stored_text();
     let aborted = |why: String| Some(Status::Aborted { why });
     let is_late = |until_run_ms: u64| state.run_ms() >= until_run_ms;
     if snapshot.identity_epoch != state.head.identity_epoch {
-        return aborted("members or administrators changed meanwhile".to_owned());
+        return aborted(text.snapshot_epoch_changed());
     }
     let (index, until_run_ms) = match snapshot.status {
         Status::Fenced {
@@ -97,8 +98,8 @@ fn ended(state: &State, snapshot: &Snapshot) -> Option<Status> {
         } => (index, until_run_ms),
         Status::Waiting { until_run_ms } if is_late(until_run_ms) => {
             return aborted(match snapshot.without_backup().next() {
-                Some(node) => format!("the database of {node} made no backup in time"),
-                None => "the cluster was not quiet all the time".to_owned(),
+                Some(node) => text.backup_timed_out(node),
+                None => text.snapshot_cluster_busy(),
             });
         }
         _ => return None,
@@ -118,7 +119,7 @@ fn ended(state: &State, snapshot: &Snapshot) -> Option<Status> {
     }
     match counted.into_iter().find(|(_, count)| *count >= needed) {
         Some((digest, _)) if snapshot.expected.is_some_and(|expected| expected != digest) => {
-            aborted("the records are others than those for which it was proposed".to_owned())
+            aborted(text.snapshot_digest_mismatch())
         }
         Some((digest, _)) => Some(Status::Committed {
             index,
@@ -126,11 +127,9 @@ fn ended(state: &State, snapshot: &Snapshot) -> Option<Status> {
             chain: state.head.journal.chain,
             journal: state.head.journal.last_index,
         }),
-        None if is_late(until_run_ms) => aborted(format!(
-            "of {} voting members {needed} had to hold the same records, and {} said anything",
-            voters.len(),
-            snapshot.found.len()
-        )),
+        None if is_late(until_run_ms) => {
+            aborted(text.snapshot_no_majority(voters.len(), needed, snapshot.found.len()))
+        }
         None => None,
     }
 }

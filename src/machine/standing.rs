@@ -10,7 +10,7 @@ use crate::base::ids::NodeName;
 use crate::machine::state::State;
 use crate::plans::plan::{Direction, Plan, Status};
 
-/// Against the release of the newest update.
+/// Whether none, some or all of the nodes run the release of the latest update.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Residency {
@@ -19,6 +19,7 @@ pub enum Residency {
     TargetOnly,
 }
 
+/// Whether an update or rollback of the nodes is pending or in progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Transition {
@@ -172,9 +173,9 @@ impl std::fmt::Display for Transition {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
             Self::Idle => "-",
-            Self::AwaitingCutover => "a plan waits",
-            Self::CuttingOver => "being rolled",
-            Self::RollingBack => "going back",
+            Self::AwaitingCutover => "plan pending",
+            Self::CuttingOver => "updating",
+            Self::RollingBack => "rolling back",
         })
     }
 }

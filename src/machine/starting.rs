@@ -215,7 +215,10 @@ pub fn ready_to_start(state: &State, names: &BTreeSet<NodeName>) -> Result<(), R
         node.slot.is_some() && !goes_along && !is_in_hand
     };
     for node in state.nodes.values().filter(blocks) {
-        let detail = format!("{} is out of service since an earlier plan", node.name);
+        let detail = format!(
+            "{} is still out of service after an earlier plan",
+            node.name
+        );
         blocked.push(BlockedGate::new(Gate::Slot, detail));
     }
     if blocked.is_empty() {

@@ -158,7 +158,7 @@ pub struct JournalHead {
     pub last_index: u64,
     pub count: u64,
     pub chain: Digest,
-    /// Records of entries up to this one were exported, and are kept here no more.
+    /// Journal records up to this log index have been exported and pruned.
     #[serde(default)]
     pub pruned: u64,
 }

@@ -42,7 +42,7 @@ pub trait Row: Clone + Serialize + DeserializeOwned {
     }
 
     fn read_part(&mut self, name: &str, _value: &[u8]) -> Result<(), String> {
-        Err(format!("a {} has no part {name}", Self::KIND))
+        Err(format!("unexpected part {name} in a {} row", Self::KIND))
     }
 }
 
@@ -223,10 +223,10 @@ fn stored_key<R: Row>(key: &R::Key) -> Vec<u8> {
 pub fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, String> {
     let mut bytes = Vec::with_capacity(packed::USUAL_BYTES);
     rmp_serde::encode::write_named(&mut bytes, value)
-        .map_err(|error| format!("a row could not be encoded: {error}"))?;
+        .map_err(|error| format!("failed to encode a row: {error}"))?;
     Ok(bytes)
 }
 
 pub fn decode<T: DeserializeOwned>(key: &str, bytes: &[u8]) -> Result<T, String> {
-    packed::decode(bytes).map_err(|error| format!("row {key} could not be decoded: {error}"))
+    packed::decode(bytes).map_err(|error| format!("failed to decode row {key}: {error}"))
 }

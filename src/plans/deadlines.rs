@@ -13,7 +13,7 @@ pub struct Deadlines {
     pub staging: Millis,
     pub drain_grace: Millis,
     pub drain: Millis,
-    /// What becomes of the work that clients have under way.
+    /// How in-flight client work is handled during a drain.
     pub in_flight: InFlight,
     pub flush: Millis,
     pub backup: Millis,
@@ -39,14 +39,14 @@ pub struct Deadlines {
 )]
 #[serde(rename_all = "snake_case")]
 pub enum InFlight {
-    /// It gets the time of `drain` to end, and is cut off then.
+    /// Wait up to the drain timeout, then abort the remaining work
     #[default]
     Drain,
-    /// A node on which it does not end in that time is put back.
+    /// Wait up to the drain timeout, then revert the node if work remains
     Finish,
-    /// It is cut off at once.
+    /// Abort the work immediately
     Abort,
-    /// The database keeps it for the process that comes after it.
+    /// Let the database hand the work to its next process
     Delegate,
 }
 

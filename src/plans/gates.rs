@@ -8,31 +8,31 @@ use utoipa::ToSchema;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Gate {
-    /// The leader's quorum answered within the last second.
+    /// A quorum responded to the leader within the last second.
     Quorum,
-    /// Enough caught-up voters without the candidate's and every slot holder's.
+    /// Enough voters are caught up, not counting this node or nodes that hold a slot.
     Members,
-    /// Enough healthy databases without the candidate and every slot holder.
+    /// Enough databases are healthy, not counting this node or nodes that hold a slot.
     Databases,
-    /// A node outside the plan that is unhealthy or unknown blocks.
+    /// No other node is unhealthy or in an unknown state.
     Outsiders,
-    /// A slot is free, counted over the whole cluster.
+    /// A slot is free. Slots are counted across the whole cluster.
     Slot,
     PreviousWave,
     Membership,
-    /// The leader's node is taken last, after a handoff.
+    /// The leader's node is updated last, after a leadership transfer.
     Handoff,
-    /// Nothing is taken while quorum loss is being judged.
+    /// No possible loss of quorum is being evaluated.
     QuorumLoss,
-    /// The candidate's own host was heard and its database may be stopped.
+    /// The node's host is reachable and its database is safe to stop.
     SafeToStop,
-    /// Nobody has said that nothing is to be rolled now.
+    /// No hold is active.
     Hold,
-    /// It is one of the hours at which the plan takes nodes, and the node would be back when they end.
+    /// The update window is open, and the node's update can finish inside it.
     Window,
-    /// The snapshot that the plan asks for is taken.
+    /// The state snapshot that the plan requested is complete.
     Snapshot,
-    /// The other members have applied the cache invalidations from before the stop.
+    /// The other members have applied all cache invalidations that precede the stop.
     Cache,
 }
 
@@ -93,7 +93,7 @@ impl fmt::Display for Gate {
     }
 }
 
-/// A gate that is shut, and why.
+/// A check that blocks a plan, and the reason.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct BlockedGate {
     pub gate: Gate,

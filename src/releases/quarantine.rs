@@ -49,8 +49,8 @@ impl fmt::Display for Quarantine {
         let reason = &self.reason;
         match &self.cause {
             Cause::Failed { plan } => write!(f, "it failed in plan {plan}: {reason}"),
-            Cause::Revoked => write!(f, "whoever signed it has revoked it: {reason}"),
-            Cause::Person { name } => write!(f, "{name} put it into quarantine: {reason}"),
+            Cause::Revoked => write!(f, "its publisher has revoked it: {reason}"),
+            Cause::Person { name } => write!(f, "{name} quarantined it: {reason}"),
         }
     }
 }

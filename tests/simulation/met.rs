@@ -85,9 +85,9 @@ impl Coverage {
                     from, to, detail, ..
                 } => {
                     if to == "Paused"
-                        && detail
-                            .as_ref()
-                            .is_some_and(|why| why.contains("went first"))
+                        && detail.as_ref().is_some_and(|why| {
+                            why.contains("went first") || why.starts_with("canar")
+                        })
                     {
                         self.meets("canaries wait for a word");
                     }

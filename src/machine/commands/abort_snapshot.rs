@@ -33,7 +33,7 @@ impl Apply for AbortSnapshot {
             return Ok(Reply::Unchanged);
         }
         let by = state.name_of(context.actor);
-        let why = format!("{by} gave it up");
+        let why = state.stored_text().snapshot_aborted_by(by);
         snapshots::end(state, context, &snapshot, Status::Aborted { why });
         Ok(Reply::Done)
     }

@@ -32,11 +32,11 @@ impl Apply for AdvanceAuthority {
             Err(Refusal::StaleDecision { detail })
         };
         let Some(known) = state.head.authority.as_ref().filter(|it| it.step == *step) else {
-            return stale("the CA's replacement has gone on");
+            return stale("the CA rotation is no longer in this phase");
         };
         // A host that joined after the leader looked would be shown certificates that it does not trust.
         if state.nodes.keys().any(|node| !ready.contains(node)) {
-            return stale("a member has not done its part of the CA's replacement");
+            return stale("a member has not completed this phase of the CA rotation");
         }
         let (authority, phase) = (step.authority, step.phase.next());
         let certificate_pem = known.certificate_pem.clone();

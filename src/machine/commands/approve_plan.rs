@@ -39,7 +39,7 @@ impl Apply for ApprovePlan {
             return Err(Refusal::WrongStatus {
                 plan: plan.id,
                 status: plan.status.name().to_owned(),
-                event: "approve".to_owned(),
+                event: "be approved".to_owned(),
             });
         }
         if plan.revision != self.revision {
@@ -55,19 +55,19 @@ impl Apply for ApprovePlan {
             })
         };
         let Principal::Token { id, .. } = context.actor else {
-            return refused("say who you are, with --token-file");
+            return refused("an approver's token is required; pass it with --token-file");
         };
         let Some(key) = state.tokens.get(id).and_then(|token| token.key.clone()) else {
-            return refused("this token has no key to sign with");
+            return refused("this token has no signing key");
         };
         if plan.creator == state.name_of(context.actor) {
-            return refused("nobody approves a plan of their own");
+            return refused("the creator of a plan cannot approve it");
         }
         let participants = approvals::participants(state, plan);
         if !participants.is_empty() && !participants.contains(id) {
             let names: Vec<&str> = participants.iter().map(String::as_str).collect();
             return refused(&format!(
-                "on these nodes {} approve, and nobody else",
+                "only {} can approve plans for these nodes",
                 names.join(" and ")
             ));
         }
@@ -81,7 +81,7 @@ impl Apply for ApprovePlan {
             statement.as_bytes(),
             self.signature.as_bytes(),
         ) {
-            return refused("the signature is not of this token's key, or of another plan");
+            return refused("the signature does not match this token's key or this plan");
         }
         // One key is one person, however many tokens it has.
         if approvals::given(state, plan).any(|approval| approval.key == key) {

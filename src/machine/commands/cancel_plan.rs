@@ -44,7 +44,7 @@ impl Apply for CancelPlan {
                 plan.notice_until_run_ms = None;
                 context.facts.push(Fact::PlanCancelling { plan: id });
             }
-            _ => return Err(wrong(id, &plan.status, "cancel")),
+            _ => return Err(wrong(id, &plan.status, "be cancelled")),
         }
         operator_changed(state, id)
     }

@@ -58,14 +58,14 @@ impl Apply for ExecutePlan {
             return Err(Refusal::WrongStatus {
                 plan: id,
                 status: plan.status.name().to_owned(),
-                event: "execute".to_owned(),
+                event: "be executed".to_owned(),
             });
         }
         if has_expired(&plan, state.head.clock.wall_ms) {
             return Err(Refusal::WrongStatus {
                 plan: id,
-                status: "Pending, and expired".to_owned(),
-                event: "execute".to_owned(),
+                status: "expired".to_owned(),
+                event: "be executed".to_owned(),
             });
         }
         if let Some(given) = revision.filter(|given| *given != plan.revision) {

@@ -42,12 +42,13 @@ impl Apply for FailHandoff {
                 plan.status == Status::InProgress
                     && plan.strategy.on_handoff_failure == OnHandoffFailure::Pause
             };
+            let text = state.stored_text();
             let pausing = state.live_plans().filter(pauses).map(|plan| plan.id);
             for id in pausing.collect::<Vec<_>>() {
                 move_plan(state, context, id, |plan| {
                     let quorum_lost = false;
                     plan.pause(quorum_lost)?;
-                    plan.detail = Some("leadership could not be handed over".to_owned());
+                    plan.detail = Some(text.handoff_failed());
                     Ok(())
                 })?;
             }

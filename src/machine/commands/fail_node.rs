@@ -38,7 +38,9 @@ impl Apply for FailNode {
             .seen_run_ms
             .is_some_and(|seen_ms| seen_ms != progress.since_run_ms)
         {
-            return Err(stale(format!("{name} has moved on")));
+            return Err(stale(format!(
+                "{name} has made progress since the decision"
+            )));
         }
         let status = &progress.status;
         let can_fail = matches!(

@@ -110,18 +110,19 @@ impl Apply for FormCluster {
     }
 }
 
-/// What all members must agree on. Set when the cluster is formed.
+/// Cluster-wide settings, initialized when the cluster is formed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Settings {
     pub quorum_loss_grace_ms: u64,
     pub url_allow: Vec<String>,
-    /// Where a version lies that is named alone, as in `https://releases.example.com/{version}/aegis-server`.
+    /// URL template for a release that is specified by version only, such as
+    /// `https://releases.example.com/{version}/aegis-server`.
     pub release_source: Option<String>,
     pub voters_max: usize,
-    /// So many others must approve an update before it begins.
+    /// Number of approvals that an update needs before it starts, not counting its creator.
     #[serde(default)]
     pub approvals: usize,
-    /// After so many identity epochs a snapshot is taken by itself; 0: never.
+    /// Number of identity epochs between automatic state snapshots. 0 disables them.
     #[serde(default = "snapshot_every")]
     pub snapshot_every: u64,
 }

@@ -35,14 +35,15 @@ impl Apply for GiveUpNode {
         if status.skip(String::new()).is_err() {
             return Err(stale(format!("{name} is {}", status.name())));
         }
+        let text = state.stored_text();
         match found.strategy.on_unreachable {
             OnUnreachable::Pause => move_plan(state, context, plan, |plan| {
                 plan.pause(plan.notice_until_run_ms.is_some())?;
-                plan.detail = Some(format!("the daemon of {name} was silent"));
+                plan.detail = Some(text.daemon_unreachable(name));
                 Ok(())
             })?,
             OnUnreachable::Skip => {
-                let reason = "its host does not answer".to_owned();
+                let reason = text.host_unreachable();
                 move_node(state, context, plan, name, |status| status.skip(reason))?;
             }
         }

@@ -135,7 +135,7 @@ impl Grant {
         let status = &progress(state, plan.id, &node.name)?.status;
         if !self.is_wanted(plan, node, status, seen) {
             return Err(stale(format!(
-                "{} is {} and the plan {}",
+                "{} is {} and the plan is {}",
                 node.name,
                 status.name(),
                 plan.status

@@ -41,12 +41,13 @@ impl Apply for LeaveRevoked {
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
         let due = due(state).filter(|(plan, _)| plan.id == self.plan);
-        let (plan, nodes) = due.ok_or_else(|| stale("no release is to be left".to_owned()))?;
+        let (plan, nodes) =
+            due.ok_or_else(|| stale("no revoked release is due for rollback".to_owned()))?;
         let plan = plan.clone();
         let reply = take_back(state, context, &plan, Some(&nodes), &DataPolicy::recovery())?;
         let why = plan.release.as_ref().and_then(|release| {
             let known = state.quarantine.get(&release.sha256)?;
-            Some(known.to_string())
+            Some(state.stored_text().quarantine(known))
         });
         if let Reply::Plan { id, .. } = reply {
             state.plan_mut(id)?.detail = why;

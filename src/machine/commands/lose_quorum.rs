@@ -30,12 +30,8 @@ impl Apply for LoseQuorum {
             return Err(stale(format!("plan {plan} is {}", found.status)));
         }
         let names: Vec<&str> = lost.iter().map(NodeName::as_str).collect();
-        quorum_was_lost(
-            state,
-            context,
-            plan,
-            format!("databases do not serve: {}", few(&names)),
-        )?;
+        let cause = state.stored_text().databases_unavailable(few(&names));
+        quorum_was_lost(state, context, plan, cause)?;
         Ok(Reply::Done)
     }
 }

@@ -56,7 +56,7 @@ impl Apply for NoteBackup {
                 });
             }
             Err(why) => {
-                let why = format!("the database of {node} made no backup: {why}");
+                let why = state.stored_text().backup_failed(&node, why);
                 snapshots::end(state, context, &known, Status::Aborted { why });
             }
         }

@@ -197,7 +197,8 @@ fn answered(
         | Answer::Returned { .. }
         | Answer::Undrained
         | Answer::Reverted => {
-            let detail = format!("{name} answered {} to another goal", answered.answer.name());
+            let text = state.stored_text();
+            let detail = text.unexpected_response(name, answered.answer.name());
             fail(state, context, plan, name, Class::VersionMismatch, &detail)
         }
     }
@@ -213,8 +214,8 @@ fn arrived(
     if shows(&seen.database, state.plan(plan)?.target_of(name)) {
         return move_node(state, context, plan, name, |status| status.updated());
     }
-    let detail = "the database is not healthy on the plan's binary and version";
-    fail(state, context, plan, name, Class::HealthGateFailed, detail)
+    let detail = state.stored_text().update_unconfirmed();
+    fail(state, context, plan, name, Class::HealthGateFailed, &detail)
 }
 
 fn went_back(
@@ -228,8 +229,8 @@ fn went_back(
     if shows(&seen.database, target) {
         return move_node(state, context, plan, name, |status| status.rolled_back());
     }
-    let detail = "the database is not healthy on its rollback target and that version";
-    fail(state, context, plan, name, Class::HealthGateFailed, detail)
+    let detail = state.stored_text().rollback_unconfirmed();
+    fail(state, context, plan, name, Class::HealthGateFailed, &detail)
 }
 
 /// An answer is believed only with the evidence in the same report: healthy, on the wanted digest and version.
@@ -245,6 +246,7 @@ fn free_slot(
     name: &NodeName,
     acted: bool,
 ) -> Result<(), Refusal> {
+    let text = state.stored_text();
     let node = state.node_mut(name)?;
     let Some(slot) = &node.slot else {
         return Ok(());
@@ -253,16 +255,16 @@ fn free_slot(
     // A healthy database that is still kept from traffic is as good as down.
     let (plan, serves) = (slot.plan, node.database.healthy && !node.database.drained);
     let how = if serves {
-        "the host answered and the database is healthy"
+        text.slot_freed_healthy()
     } else if untouched && !node.database.healthy {
-        "the host answered and never touched the database"
+        text.slot_freed_untouched()
     } else {
         return Ok(());
     };
     node.slot = None;
     context.facts.push(Fact::SlotFreed {
         node: name.clone(),
-        how: how.to_owned(),
+        how,
     });
     if serves {
         let run_ms = state.run_ms();
@@ -295,7 +297,7 @@ fn noticed(
             let paused = |plan: &&Plan| matches!(plan.status, plan::Status::Paused { .. });
             let live = state.live_plan_of(name).filter(|plan| !paused(plan));
             if let Some(id) = live.map(|plan| plan.id) {
-                let detail = format!("somebody else changed {name}: {detail}");
+                let detail = state.stored_text().changed_externally(name, detail);
                 move_plan(state, context, id, |plan| {
                     plan.pause(plan.notice_until_run_ms.is_some())?;
                     plan.detail = Some(detail);

@@ -115,7 +115,7 @@ fn keeps_a_voter(state: &State, member: MemberId) -> Result<(), Refusal> {
     let voters = &state.head.membership.voters;
     if voters.contains(&member) && majority(voters.len() - 1) > voters.len() - 1 {
         return Err(Refusal::WouldLoseQuorum {
-            detail: "it is the last voter".to_owned(),
+            detail: "the node is the last voter".to_owned(),
         });
     }
     Ok(())

@@ -37,7 +37,7 @@ impl Apply for OverrideGate {
         }
         let plan = state.plan(id)?;
         if plan.status.is_final() {
-            return Err(wrong(id, &plan.status, "go on past a gate"));
+            return Err(wrong(id, &plan.status, "have a check overridden"));
         }
         let overridden = &mut state.plan_mut(id)?.overridden;
         let changed = match withdrawn {

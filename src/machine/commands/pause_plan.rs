@@ -36,7 +36,7 @@ impl Apply for PausePlan {
         let actor = state.name_of(context.actor);
         let detail = match context.reason {
             Some(reason) => format!("{reason} ({})", who(&actor)),
-            None => format!("{} paused it", who(&actor)),
+            None => state.stored_text().paused_by(who(&actor)),
         };
         move_plan(state, context, id, |plan| {
             plan.pause(quorum_lost)?;

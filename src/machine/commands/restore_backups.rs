@@ -38,7 +38,11 @@ impl Apply for RestoreBackups {
         let old = state.plan(self.plan)?.clone();
         let backups = backups(state, &old)?;
         if !old.status.is_final() {
-            return Err(wrong(old.id, &old.status, "be restored; cancel it first"));
+            return Err(wrong(
+                old.id,
+                &old.status,
+                "be restored from backups; cancel it first",
+            ));
         }
         let targets = targets(state, &old);
         let (plan, names) = add_way_back(state, context, &old, targets)?;

@@ -33,18 +33,22 @@ impl Apply for ResumePlan {
             if plan.status.is_live() && direction.is_none() {
                 return Ok(Reply::Unchanged);
             }
-            return Err(wrong(id, &plan.status, "resume"));
+            return Err(wrong(id, &plan.status, "be resumed"));
         };
         if quorum_lost && direction.is_none() && plan.can_turn() {
             return Err(Refusal::DirectionNeeded { plan: id });
         }
         match (of, direction.unwrap_or(of)) {
             (Direction::Back, Direction::Forward) => {
-                return Err(wrong(id, &plan.status, "go forward again"));
+                return Err(wrong(
+                    id,
+                    &plan.status,
+                    "be resumed forward once its rollback has started",
+                ));
             }
             (Direction::Forward, Direction::Back) => {
                 if !plan.can_turn() {
-                    return Err(wrong(id, &plan.status, "go back"));
+                    return Err(wrong(id, &plan.status, "be rolled back"));
                 }
                 turn_by_hand(state, context, id)?;
             }

@@ -48,7 +48,7 @@ impl Apply for RetryNode {
             status,
             progress::Status::Failed { .. } | progress::Status::Skipped { .. }
         ) {
-            return Err(wrong_node(name, status, "be tried again"));
+            return Err(wrong_node(name, status, "be retried"));
         }
         if node.past_boundary() {
             return Err(Refusal::PermitOpen { node: name.clone() });

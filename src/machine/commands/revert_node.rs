@@ -33,14 +33,14 @@ impl Apply for RevertNode {
             )));
         }
         if node.past_boundary() {
-            return Err(stale(format!("{name} is past its boundary")));
+            return Err(stale(format!("{name} already has a restart permit")));
         }
         let Some(intent) = node
             .intent
             .clone()
             .filter(|intent| intent.goal.disrupts() && node.answered.is_none())
         else {
-            return Err(stale(format!("{name} has nothing to stand down from")));
+            return Err(stale(format!("{name} has no action in progress to revert")));
         };
         let node = state.node_mut(name)?;
         node.generation = node.generation.next();

@@ -56,13 +56,17 @@ impl Apply for RollBackPlan {
             })
         );
         match plan.status {
-            Status::Pending => Err(wrong(id, &plan.status, "be taken back")),
+            Status::Pending => Err(wrong(id, &plan.status, "be rolled back")),
             Status::RollingBack if all && self.data.is_default() => Ok(Reply::Unchanged),
             Status::RollingBack if all => self.record_policy(state),
             Status::Paused {
                 of: Direction::Back,
                 ..
-            } if all => Err(wrong(id, &plan.status, "be taken back; resume it")),
+            } if all => Err(wrong(
+                id,
+                &plan.status,
+                "be rolled back again; resume it to continue the rollback",
+            )),
             Status::InProgress | Status::Paused { .. } | Status::RollingBack if plan.can_turn() => {
                 turn_by_hand(state, context, id)?;
                 self.record_policy(state)
@@ -70,7 +74,7 @@ impl Apply for RollBackPlan {
             Status::InProgress | Status::Paused { .. } | Status::RollingBack => Err(wrong(
                 id,
                 &plan.status,
-                "be taken back: it brings nothing new; cancel it",
+                "be rolled back because it is not an update or a restart; cancel it instead",
             )),
             Status::Completed | Status::Failed | Status::RolledBack | Status::Cancelled => {
                 take_back(state, context, &plan, only, &self.data)
@@ -103,7 +107,11 @@ fn check_named(plan: &Plan, only: Option<&BTreeSet<NodeName>>) -> Result<(), Ref
     }
     match plan.status.is_final() {
         true => Ok(()),
-        false => Err(wrong(plan.id, &plan.status, "be taken back in part")),
+        false => Err(wrong(
+            plan.id,
+            &plan.status,
+            "be partially rolled back while it is active",
+        )),
     }
 }
 

@@ -32,7 +32,7 @@ impl Apply for SkipNode {
             return Ok(Reply::Unchanged);
         }
         if !plan.may_leave_behind() {
-            return Err(wrong_node(name, &status, "be left behind in a hard fork"));
+            return Err(wrong_node(name, &status, "be skipped in a hard fork"));
         }
         let reason = context
             .reason

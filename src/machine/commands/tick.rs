@@ -71,8 +71,9 @@ fn deadlines(
     }
     if plan.cancelling {
         if run_ms.saturating_sub(plan.progressed_run_ms) > plan.strategy.rollback_deadline.0 {
+            let detail = state.stored_text().cancel_timed_out();
             return move_plan(state, context, id, |plan| {
-                plan.detail = Some("cancelled; a host in hand did not answer".to_owned());
+                plan.detail = Some(detail);
                 plan.cancelled()
             });
         }

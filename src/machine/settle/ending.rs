@@ -33,9 +33,10 @@ pub(super) fn end(
         return Ok(());
     }
     if !broken.is_empty() && !matches!(plan.status, Status::Paused { .. }) {
+        let why = state.stored_text().needs_operator(few(&broken));
         return move_plan(state, context, id, |plan| {
             let cause = first_cause(plan).unwrap_or_default();
-            plan.fail(format!("an operator is needed at {}{cause}", few(&broken)))
+            plan.fail(format!("{why}{cause}"))
         });
     }
     if plan.cancelling {
@@ -105,12 +106,13 @@ fn end_back(state: &mut State, context: &mut Context<'_>, plan: &Plan) -> Result
     if new.is_empty() {
         return move_plan(state, context, plan.id, Plan::rolled_back);
     }
+    let text = state.stored_text();
     move_plan(state, context, plan.id, |plan| {
         let why = plan.detail.take().map(|why| format!("{why}; "));
         let why = why.unwrap_or_default();
         let what = match plan.kind {
-            Kind::Restart => "with the new settings",
-            Kind::Update | Kind::Drain | Kind::Rollback => "still on the new release",
+            Kind::Restart => text.still_on_new_settings(),
+            Kind::Update | Kind::Drain | Kind::Rollback => "still on the new release".to_owned(),
         };
         plan.fail(format!("{why}{what}: {}", few(&new)))
     })

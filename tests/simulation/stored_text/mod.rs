@@ -15,11 +15,15 @@ use aegis_updates::base::ids::MemberId;
 use aegis_updates::base::version::Cluster;
 use aegis_updates::journal::record::Record;
 use aegis_updates::machine::apply::{apply, apply_first_of_term, apply_membership};
+use aegis_updates::machine::commands::PausePlan;
 use aegis_updates::machine::image;
 use aegis_updates::machine::state::State;
 use aegis_updates::machine::submission::{Position, Submission};
+use aegis_updates::plans::strategy::Strategy;
 use flate2::read::GzDecoder;
 use serde::{Deserialize, Serialize};
+
+use self::builder::{Log, PLAN, release};
 
 /// The log of one cluster, from its first entry.
 #[derive(Serialize, Deserialize)]
@@ -112,5 +116,19 @@ fn version_1_logs_produce_the_recorded_state_and_journal() {
         }
         assert!(entries.last().is_some_and(|last| last.expected.is_some()));
         assert_eq!(state.head.version, Cluster::FIRST, "{name}");
+    }
+}
+
+#[test]
+fn stored_wording_follows_the_cluster_version() {
+    for (version, expected) in [
+        (Cluster::FIRST, "anna paused it"),
+        (Cluster::SECOND, "anna paused the plan"),
+    ] {
+        let mut log = Log::formed(3);
+        log.state.head.version = version;
+        log.start(Some(release()), Strategy::default());
+        log.operator(PausePlan { plan: PLAN });
+        assert_eq!(log.state.plans[&PLAN].detail.as_deref(), Some(expected));
     }
 }

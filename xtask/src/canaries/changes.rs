@@ -62,8 +62,8 @@ const CHANGES: &[Change] = &[
     change(
         "fence-stays-up",
         "src/machine/snapshots.rs",
-        "None if is_late(until_run_ms) => aborted(format!(",
-        "None if is_late(until_run_ms) && !PLANTED => aborted(format!(",
+        "None if is_late(until_run_ms) =>",
+        "None if is_late(until_run_ms) && !PLANTED =>",
     ),
     // Whoever shows what a release repository said earlier is believed.
     change(

@@ -21,8 +21,8 @@ pub const ORDERS: &[Change] = &[
     change(
         "window-ignored",
         "src/machine/held.rs",
-        "        None => format!(\"nodes are taken",
-        "        None if PLANTED => return Ok(()),\n        None => format!(\"nodes are taken",
+        "        None => format!(\"the update window",
+        "        None if PLANTED => return Ok(()),\n        None => format!(\"the update window",
     ),
     // A node is taken in the last second of a window.
     change(
