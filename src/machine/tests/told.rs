@@ -40,14 +40,14 @@ fn journal_night_each_moment_of_a_roll_is_told_once() {
     log.answer(2, updated(), true).unwrap();
     tell(&log);
     let expected = [
-        "plan p-1 has begun",
-        "n2 is ready for its turn",
-        "n2 leaves the balancer",
-        "n2 restarts",
-        "n2 is being checked",
-        "n2 returns to the balancer",
-        "n2 serves, and is watched",
-        "n2 runs 1.1.0",
+        "plan p-1 started",
+        "n2 is staged and ready",
+        "n2 is draining",
+        "n2 is restarting",
+        "n2 is being verified",
+        "n2 is returning to rotation",
+        "n2 is soaking",
+        "n2 is running 1.1.0",
     ];
     assert_eq!(told, expected);
 }
