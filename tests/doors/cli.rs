@@ -110,14 +110,14 @@ async fn every_way_to_fail_has_its_own_status_and_says_what_to_do() {
         (
             &["plan", "show", "p-9", "--endpoint", "here"],
             2,
-            "https://host:port",
+            "https://HOST:PORT",
         ),
         (
             &["status", "--endpoint", "unix:/nowhere"],
             5,
-            "is the daemon running?",
+            "check that the daemon is running",
         ),
-        (&["watch"], 2, "there is no plan yet"),
+        (&["watch"], 2, "no plan exists yet"),
         (&["cluster", "remove", "node-1"], 3, "--yes"),
     ];
     for (arguments, status, says) in cases {
@@ -143,7 +143,11 @@ async fn a_watch_that_is_left_says_that_the_plan_goes_on() {
     let viewer = [("AEGIS_UPDATES_TOKEN", secret.as_str())];
     let late = operator.run(&["watch", "--timeout", "1s"], &viewer).await;
     assert_eq!(late.status, 6, "{}", late.err);
-    assert!(late.err.contains("the plan goes on"), "{}", late.err);
+    assert!(
+        late.err.contains("the plan is still running"),
+        "{}",
+        late.err
+    );
 
     // It names no plan: the live one is meant, though a newer one waits.
     rig.create(spec(None, Strategy::default())).await;
@@ -162,7 +166,10 @@ async fn a_watch_that_is_left_says_that_the_plan_goes_on() {
     let (status, first, rest) = left.await.unwrap();
     assert!(first.contains("plan p-1"), "{first}");
     assert_eq!(status.code(), Some(6), "{rest}");
-    assert!(rest.contains("detached; the plan goes on"), "{rest}");
+    assert!(
+        rest.contains("detached; the plan is still running"),
+        "{rest}"
+    );
     assert!(rest.contains("watch p-1"), "{rest}");
     rig.end().await;
 }
@@ -227,13 +234,13 @@ async fn journal_night_newest_first_filtered_and_page_by_page() {
     let lines: Vec<_> = listed.out.lines().collect();
     assert!(lines[0].starts_with("TIME (UTC)"), "{}", listed.out);
     assert!(
-        lines[1].contains("  admin-1      plan p-1 is paused"),
+        lines[1].contains("  admin-1      plan p-1 paused"),
         "{}",
         listed.out
     );
     assert!(lines[1].contains("db2 is slow"), "{}", listed.out);
     assert!(
-        lines[2].contains("  the cluster  plan p-1 has begun"),
+        lines[2].contains("  the cluster  plan p-1 started"),
         "{}",
         listed.out
     );
@@ -258,7 +265,7 @@ async fn journal_night_newest_first_filtered_and_page_by_page() {
     let again: Vec<_> = again.split(' ').skip(3).collect();
     let older = list(&again).await;
     assert!(
-        older.out.ends_with("plan p-1 created, to roll 1.1.0\n"),
+        older.out.ends_with("plan p-1 created to roll 1.1.0\n"),
         "{}",
         older.out
     );
@@ -302,7 +309,7 @@ async fn an_export_of_the_journal_shows_what_was_changed_in_it() {
         assert_ne!(text, export.out);
         let ended = verify(name, &text).await;
         assert_eq!(ended.status, 3, "{name}: {}", ended.err);
-        assert!(ended.err.contains("was changed"), "{}", ended.err);
+        assert!(ended.err.contains("was modified"), "{}", ended.err);
     }
     rig.end().await;
 }

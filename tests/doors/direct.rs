@@ -86,7 +86,7 @@ async fn a_successor_waits_while_a_node_of_the_plan_before_is_in_hand() {
     );
     assert!(rig.state().plans[&PLAN].cancelling);
     let why = answered(&rig, Ask::get("/plans/p-2/explain"), 200).await;
-    assert!(why.to_string().contains("once p-1 has ended"), "{why}");
+    assert!(why.to_string().contains("after p-1 ends"), "{why}");
     rig.end().await;
 }
 
@@ -187,7 +187,11 @@ async fn one_hold_ends_and_the_other_stays() {
     };
     answered(&rig, hold, 200).await;
     let told = held::hold(&rig.state()).unwrap_err().detail;
-    let both = "says operator-1: incident (also held by the cluster)";
+    assert!(
+        told.starts_with("rolls are held by operator-1 for another "),
+        "{told}"
+    );
+    let both = ": incident (also held by the cluster)";
     assert!(told.ends_with(both), "{told}");
     for changed in [true, false] {
         let ended = answered(&rig, Ask::delete("/holds/operator-1"), 200).await;

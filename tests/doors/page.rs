@@ -30,7 +30,7 @@ async fn page() {
     };
     let looks = async {
         browser.sign_in(&address, &token).await;
-        browser.reads("restarts").await;
+        browser.reads("restarting").await;
         browser.photograph("thousand-nodes").await;
     };
     tokio::select! {

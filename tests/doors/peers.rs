@@ -119,7 +119,10 @@ fn dev_forms_a_cluster_once_and_only_at_loopback() {
         [ended.stdout, ended.stderr].map(|said| String::from_utf8(said).unwrap())
     };
     let [token, said] = serve("192.0.2.1:7461");
-    assert!(token.is_empty() && said.contains("--dev is for"), "{said}");
+    assert!(
+        token.is_empty() && said.contains("--dev runs a single-host cluster"),
+        "{said}"
+    );
     let local = taken.local_addr().unwrap().to_string();
     let [token, said] = serve(&local);
     assert!(token.starts_with("aut_"), "{said}");

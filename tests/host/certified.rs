@@ -67,7 +67,7 @@ async fn as_many_different_builders_as_are_asked_for() {
     assert_eq!(judged(&world, "1.1.0", both).await, Ok(()));
     let refused = judged(&world, "1.1.0", vec![ci]).await.unwrap_err();
     assert!(
-        refused.ends_with("only that of https://ci.example"),
+        refused.ends_with("valid certificates only from https://ci.example"),
         "{refused}"
     );
 }
@@ -104,7 +104,7 @@ async fn builders_of_different_sources_do_not_count_together() {
     assert_eq!(builders.judge(&same, &file).err(), None);
     let refused = builders.judge(&[ci, from("4e5f6a7b").await], &file);
     let said = refused.unwrap_err().to_string();
-    assert!(said.contains("from the same source"), "{said}");
+    assert!(said.contains("for the same source"), "{said}");
 }
 
 /// One of the two files holds what is not in the source.
@@ -123,7 +123,7 @@ async fn equivocating_builders_block_the_release() {
     let refused = builders.judge(&[ci, lab, friend.clone()], &file);
     let said = refused.unwrap_err().to_string();
     assert!(
-        said.starts_with("https://friend.example built another"),
+        said.starts_with("https://friend.example built a different binary"),
         "{said}"
     );
     // Whoever signs releases is told before.
@@ -132,7 +132,10 @@ async fn equivocating_builders_block_the_release() {
         ..manifest("1.1.0")
     };
     let refused = world.signed("repository", &manifest).await.unwrap_err();
-    assert!(refused.contains("is of another file"), "{refused}");
+    assert!(
+        refused.contains("a certificate does not match"),
+        "{refused}"
+    );
 }
 
 /// A signature stands for the bytes that were signed, as what they were signed.
@@ -188,7 +191,11 @@ async fn a_key_that_cannot_be_read_is_no_consent() {
     for (builders, needed, why) in [
         (vec![absent], None, "absent"),
         (vec![key], None, "ci"),
-        (vec![public.clone(), public], Some(2), "2 are needed"),
+        (
+            vec![public.clone(), public],
+            Some(2),
+            "`origins.builders_needed` is 2",
+        ),
     ] {
         let reach = asking(builders, needed);
         let other = World::new().await.configured(&reach);
@@ -277,7 +284,7 @@ async fn a_release_that_needs_another_before_it_says_which() {
     assert_eq!(signed("1.1.0", "0.9.0").await, Ok(()));
     let refused = signed("2.0.0", "1.1.0").await.unwrap_err();
     assert!(
-        refused.ends_with("0.9.0 runs: roll 1.1.0 first"),
+        refused.ends_with("0.9.0 is running; roll 1.1.0 first"),
         "{refused}"
     );
 }

@@ -262,7 +262,7 @@ async fn a_database_whose_process_is_not_seen_serves_and_is_left_alone() {
     let probe = host.executor.probe(false, LONG).await;
     assert!(probe.answers && !probe.database.healthy && probe.process.is_none());
     let why = probe.unseen.clone().unwrap();
-    assert!(why.contains("no process of"), "{why}");
+    assert!(why.contains("no process running"), "{why}");
     let ledger = Ledger::new("n1".parse().unwrap());
     let switch = Switch::new(State::Ready, "as before");
     let sample = host.executor.sample(&ledger, &probe, &switch).await;

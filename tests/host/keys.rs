@@ -21,7 +21,7 @@ async fn one_key_counted_twice_is_one() {
     let key = [world.key("repository")];
     let twice = Workshop::new(world.path("twice"));
     let refused = twice.init(&[one.clone(), one.clone()], 2, &key, YEAR).await;
-    assert!(refused.unwrap_err().contains("2 different keys"));
+    assert!(refused.unwrap_err().contains("2 distinct keys"));
     assert!(twice.init(&[one, other], 2, &key, YEAR).await.is_ok());
 }
 
@@ -68,7 +68,7 @@ async fn revoked_key_a_host_that_followed_a_newer_root_never_goes_back() {
     let workshop = Workshop::new(world.path("repository"));
     let stolen = [world.key("stolen")];
     let by_the_old = workshop.rotate(&stolen, from_ref(&fresh), YEAR).await;
-    assert!(by_the_old.unwrap_err().contains("0 of these may"));
+    assert!(by_the_old.unwrap_err().contains("required, 0 given"));
     workshop
         .rotate(&[root], from_ref(&fresh), YEAR)
         .await

@@ -167,7 +167,7 @@ async fn one_program_is_one_version_however_it_is_packed() {
         ..manifest("1.2.0")
     };
     let refused = world.signed("repository", &packed).await.unwrap_err();
-    assert!(refused.contains("signed already, as 1.0.0"), "{refused}");
+    assert!(refused.contains("already signed as 1.0.0"), "{refused}");
     // Somebody forgot what belongs to it.
     let packed = Manifest {
         program,

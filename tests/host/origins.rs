@@ -105,7 +105,7 @@ async fn release_page_is_told_from_a_release() {
     let page = b"\n\n<!DOCTYPE html>\n<html>".to_vec();
     let url = origin.offer("releases/tag/v1.1.0", page, Mode::Honest);
     let (text, again) = refused(&["http://"], &Reach::default(), &url).await;
-    assert!(text.contains("gave a web page") && !again, "{text}");
+    assert!(text.contains("returned a web page") && !again, "{text}");
 }
 
 #[tokio::test]
@@ -119,7 +119,7 @@ async fn release_page_may_not_give_up_encryption() {
     let url = over_tls(page, answer).await;
     let (text, _) = refused(&["https://", "http://"], &reach, &url).await;
     assert!(
-        text.starts_with("redirect_refused: ") && text.contains("give up neither encryption"),
+        text.starts_with("redirect_refused: ") && text.contains("must not downgrade to HTTP"),
         "{text}"
     );
     assert_eq!(plain.reads("server"), 0);
@@ -152,7 +152,7 @@ async fn what_breaks_off_goes_on_where_it_ended() {
     for mode in [Mode::BreaksOff(0), Mode::EndsShort] {
         let url = begin(mode);
         let (why, again) = refused(&allowed, &Reach::default(), &url).await;
-        assert!(why.contains("read the answer of") && again, "{why}");
+        assert!(why.contains("read the response from") && again, "{why}");
     }
 }
 
@@ -168,7 +168,9 @@ async fn sha256sums_beside_the_file_say_its_digest() {
         .await
         .unwrap_err();
     assert!(
-        absent.to_string().contains("SHA256SUMS answered 404"),
+        absent
+            .to_string()
+            .contains("SHA256SUMS returned HTTP status 404"),
         "{absent}"
     );
 
@@ -185,7 +187,7 @@ async fn sha256sums_beside_the_file_say_its_digest() {
         unnamed
             .unwrap_err()
             .to_string()
-            .contains("says no digest of")
+            .contains("has no digest for")
     );
     let elsewhere = published_digest(&client("https://"), &url)
         .await
@@ -224,14 +226,14 @@ async fn proxy_and_private_ca_are_for_origins() {
     // It answers 404 to CONNECT.
     let (text, again) = refused(&allowed, &by_proxy, "https://releases.invalid/server").await;
     let expected = format!(
-        "the proxy {} does not lead to releases.invalid",
+        "the proxy {} did not open a tunnel to releases.invalid",
         proxy.address()
     );
     assert!(text.contains(&expected) && !again, "{text}");
     proxy.offer("server", Vec::new(), Mode::Status(407));
     let (text, _) = refused(&allowed, &by_proxy, url).await;
     assert!(
-        text.contains("answered 407") && text.contains("origins.proxy"),
+        text.contains("returned HTTP status 407") && text.contains("origins.proxy"),
         "{text}"
     );
     assert!(!text.contains("horse"), "{text}");
@@ -259,7 +261,7 @@ async fn proxy_and_private_ca_are_for_origins() {
     let missing = trusting(&directory.path().join("absent.pem"));
     let (text, _) = refused(&allowed, &missing, "https://127.0.0.1:1/a").await;
     assert!(
-        text.contains(" origins.ca_file: ") && text.contains("absent.pem"),
+        text.contains(" `origins.ca_file`: ") && text.contains("absent.pem"),
         "{text}"
     );
 }
@@ -274,23 +276,23 @@ async fn proxy_and_private_ca_each_cause_has_its_own_words() {
     for (url, words, again) in [
         (
             "http://nowhere.invalid/a?sig=horse".to_owned(),
-            "finds no address for nowhere.invalid",
+            "failed to resolve nowhere.invalid",
             false,
         ),
-        (nobody, "refuses connections", true),
+        (nobody, "refused the connection", true),
         (
             file("silent", Mode::Silent),
-            "did not answer within 3s",
+            "did not respond within 3s",
             true,
         ),
         (
             file("403?sig=horse", Mode::Status(403)),
-            "answered 403; does it want a token",
+            "returned HTTP status 403; set `origins.headers_file` if the server requires a token",
             false,
         ),
         (
             file("404", Mode::Status(404)),
-            "answered 404; are version and name",
+            "returned HTTP status 404; check the version and file name",
             false,
         ),
         (

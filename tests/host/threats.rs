@@ -387,8 +387,8 @@ async fn what_is_signed_is_never_replaced_and_nothing_is_left_of_what_is_not() {
         added.await.unwrap_err()
     };
     let replaced = add("1.0.0", "repository.key").await;
-    assert!(replaced.contains("signed already"), "{replaced}");
+    assert!(replaced.contains("already signed"), "{replaced}");
     let unsigned = add("1.1.0", "repository.root").await;
-    assert!(unsigned.contains("may not sign"), "{unsigned}");
+    assert!(unsigned.contains("not authorized to sign"), "{unsigned}");
     assert_eq!(files(), before);
 }

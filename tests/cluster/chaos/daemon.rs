@@ -53,7 +53,7 @@ const IMAGES: ImagePolicy = ImagePolicy {
 };
 
 /// How a member's last word begins that gave up on a disk; this machine's may be busy for that long.
-const STOOD_STILL: &str = "the store has been stuck in one operation";
+const STOOD_STILL: &str = "a Raft store operation has been blocked";
 const FREE_AGAIN: Duration = Duration::from_millis(20);
 
 /// Everything that a daemon does for consensus and for its own host; the database is a model.

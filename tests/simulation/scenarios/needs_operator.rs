@@ -48,7 +48,14 @@ fn ended(state: &State) {
     let plan = state.plans.values().next().expect("it is there");
     assert_eq!(plan.status, Status::Failed, "{:?}", plan.detail);
     let detail = plan.detail.clone().unwrap_or_default();
-    assert!(detail.contains("an operator is needed at"), "{detail}");
+    let wordings = [
+        "an operator is needed at",
+        "manual intervention is required on",
+    ];
+    assert!(
+        wordings.iter().any(|text| detail.contains(text)),
+        "{detail}"
+    );
 }
 
 /// Found by seed 301112 and five more: the other one had failed and held its slot, and the plan waited for it until

@@ -304,7 +304,7 @@ fn watch_lines_tell_each_step_once_and_nothing_else() {
         // A node that goes back takes the same steps again, after it was said to go back.
         let again = steps.iter().filter(|other| *other == step).count();
         assert!(!is_told_before || again == 2, "{step}\n{text}");
-        assert!(!step.ends_with(" leads"), "{text}");
+        assert!(!step.ends_with(" became the leader"), "{text}");
     }
     assert!(steps.len() <= 40, "{} lines:\n{text}", steps.len());
 }
