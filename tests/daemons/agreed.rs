@@ -172,8 +172,8 @@ async fn only_participants_count(cluster: &Cluster) -> Person {
 
     let relabelled = json!({ "revision": 2, "signature": older["signature"] });
     let (outsider, foreign) = (
-        "and nobody else (not_an_approver)",
-        "another plan (not_an_approver)",
+        "can approve plans for these nodes (not_an_approver)",
+        "or this plan (not_an_approver)",
     );
     for (what, who, approval, refusal) in [
         ("a-non-member", &frank, signed(&frank, 2).await, outsider),

@@ -96,7 +96,7 @@ async fn a_roll_is_paused_and_undone_by_clicking() {
     let streams = "performance.getEntriesByType('resource').some((got) => got.name.endsWith('/journal/events'))";
     assert_eq!(browser.value(streams).await, true);
     // Only then is there something to undo.
-    browser.reads("is watched for another").await;
+    browser.reads("soaking for another").await;
     browser.act("Pause", "clients complain").await;
     browser.reads("ATTENTION").await;
     let shown = browser.value("document.body.innerText").await.to_string();
@@ -104,8 +104,8 @@ async fn a_roll_is_paused_and_undone_by_clicking() {
     for said in [shown, String::from_utf8(explained).unwrap()] {
         assert_eq!(said.matches("clients complain").count(), 1, "{said}");
     }
-    browser.act("Undo", "it is slower — back").await;
-    browser.reads("1.1.0 was taken back").await;
+    browser.act("Roll back to", "it is slower — back").await;
+    browser.reads("1.1.0 was rolled back").await;
     browser.click("Sign out").await;
     browser.reads("Sign in").await;
 

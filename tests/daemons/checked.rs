@@ -121,7 +121,7 @@ async fn is_held_up(cluster: &Cluster) {
         let summary = summary(cluster).await;
         let waits = summary["nodes"].as_array()?.iter().any(|node| {
             let doing = node["doing"].as_str().unwrap_or_default();
-            doing.contains("its check orders gives no answer")
+            doing.contains("check orders returned no result")
                 && node["for_ms"].as_u64() > Some(HELD_MS)
         });
         waits.then_some(summary)
@@ -133,7 +133,7 @@ async fn is_held_up(cluster: &Cluster) {
     assert!(
         held["waits"]
             .to_string()
-            .contains("the query finds nothing"),
+            .contains("the query returned no data"),
         "{held}"
     );
 }

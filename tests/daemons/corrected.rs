@@ -83,7 +83,10 @@ async fn a_scope_is_cut_over_and_taken_back_by_its_name() {
     told(&cluster, "n1", &[&cutover[..], &from].concat()).await;
     runs("1.1.0").await;
     let (_, text) = said(&cluster, &["scope", "partitions", "search"]).await;
-    assert!(text.contains("no host was cut off during p-1"), "{text}");
+    assert!(
+        text.contains("no host was unreachable during p-1"),
+        "{text}"
+    );
     let back = ["--yes", "scope", "rollback", "search"];
     told(&cluster, "n3", &back).await;
     runs("1.0.0").await;
@@ -94,7 +97,7 @@ async fn a_scope_is_cut_over_and_taken_back_by_its_name() {
     let labelled = ["--yes", "roll", "--labels", "rack=a"];
     told(&cluster, "n1", &[&labelled[..], &from].concat()).await;
     let (code, text) = said(&cluster, &back).await;
-    assert!(code == 3 && text.contains("also for n1\n"), "{text}");
+    assert!(code == 3 && text.contains("also includes n1\n"), "{text}");
     let (_, text) = said(&cluster, &["plan", "diff", "p-1", "p-3"]).await;
     assert_eq!(text.lines().count(), 2, "{text}");
     assert!(text.contains("n2 → n1, n2"), "{text}");
@@ -115,7 +118,7 @@ async fn a_plan_that_is_superseded_hands_on_its_nodes_and_times() {
     told(&cluster, "n1", &["scope", "set", "search", "--nodes", "n2"]).await;
     let (_, text) = said(&cluster, &["scope", "approve", "search", "--key", "none"]).await;
     assert!(
-        text.contains("p-1, by ") && text.contains("Approve it?"),
+        text.contains("p-1, created by ") && text.contains("Approve this plan?"),
         "{text}"
     );
     let supersede = ["--yes", "plan", "supersede", "p-1", "1.1.0", "--url", &url];

@@ -164,6 +164,6 @@ async fn the_databases_backups_lead_back_from_an_irreversible_release() {
         untouched, 1,
         "the node that was never updated keeps its data"
     );
-    says(&["status"], "1.1.0 was taken back").await;
+    says(&["status"], "1.1.0 was rolled back").await;
     assert!(!says(&restore, "nothing_to_roll_back").await);
 }

@@ -210,7 +210,7 @@ async fn rollback_detects_a_change_that_keeps_the_count() {
         &refused,
         NEEDS_OPERATOR,
         &[
-            "at n2: the rollback would lose data",
+            "on n2: the rollback would lose data",
             "Last update: 1.0.0 → 1.1.0",
             "add --accept-loss documents",
         ],

@@ -85,7 +85,7 @@ async fn a_program_follows_the_journal_and_approves_for_its_scope() {
     assert!(!journal.contains("token ci created"), "{journal}");
     let scope = ends(&cluster, 0, "scope show payments").await;
     assert!(
-        scope.contains("a plan waits") && scope.contains("runs 1.1.0"),
+        scope.contains("plan pending") && scope.contains("versions 1.1.0"),
         "{scope}"
     );
     let said = ends(&cluster, 0, "scope partitions payments").await;
@@ -118,7 +118,7 @@ async fn backups_come_first_and_past_the_point_of_no_return_a_newer_release_help
     let roll = format!("roll {bad} --irreversible --snapshot --verify-deadline 2s");
     let said = ends(&cluster, 13, &roll).await;
     assert!(
-        said.contains("NO WAY BACK") && said.contains("the database of n3 made no backup"),
+        said.contains("CANNOT BE ROLLED BACK") && said.contains("the database backup on n3 failed"),
         "{said}"
     );
     assert_eq!(observer.record().starts("n2", 0), starts);
@@ -131,7 +131,7 @@ async fn backups_come_first_and_past_the_point_of_no_return_a_newer_release_help
     fs::remove_file(backups(2)).unwrap();
     let said = ends(&cluster, 13, "plan resume").await;
     assert!(
-        said.contains("there is no way back")
+        said.contains("cannot roll back because the release is irreversible")
             && said.matches("aegis-updates rollback").count() == 1
             && said.contains("rollback p-1 --restore"),
         "{said}"
@@ -148,7 +148,7 @@ async fn backups_come_first_and_past_the_point_of_no_return_a_newer_release_help
     let good = published(&cluster, "1.1.1", "none").await;
     let mistyped = good.replace("/1.1.1", "/nope");
     let said = ends(&cluster, 3, &format!("roll {mistyped} --instead")).await;
-    assert!(said.contains("p-1 goes on"), "{said}");
+    assert!(said.contains("p-1 was not cancelled"), "{said}");
     ends(
         &cluster,
         13,
@@ -158,7 +158,7 @@ async fn backups_come_first_and_past_the_point_of_no_return_a_newer_release_help
     told(&cluster, "n1", &["--yes", "plan", "cancel"]).await;
     let said = ends(&cluster, 0, "plan continue").await;
     assert!(
-        said.contains("2 of 3 nodes run it already") && !said.contains("To undo"),
+        said.contains("2 of 3 nodes already up to date") && !said.contains("To roll back"),
         "{said}"
     );
     assert_eq!(versions(&summary(&cluster).await), ["1.1.1"; 3]);

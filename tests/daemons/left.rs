@@ -34,7 +34,10 @@ async fn a_host_that_leaves_keeps_its_database_and_nothing_else() {
     ];
     let refused = host.run(cluster.tools.command(), &leave).await.unwrap();
     let said = String::from_utf8_lossy(&refused.stderr).into_owned();
-    assert!(said.contains("stop this host's daemon first"), "{said}");
+    assert!(
+        said.contains("stop the daemon on this host first"),
+        "{said}"
+    );
 
     cluster.host_mut(&name).unwrap().stop().await.unwrap();
     let host = cluster.host(&name).unwrap();

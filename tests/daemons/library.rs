@@ -94,7 +94,12 @@ async fn maintain() -> Result<(), Box<dyn Error>> {
     // Who proposes other records than there are gets none.
     let other = Hash32::of(b"other");
     let refused = document::propose_snapshot(&service, authority(), Epoch::new(102), other).await;
-    assert!(refused.unwrap_err().to_string().contains("others than"));
+    assert!(
+        refused
+            .unwrap_err()
+            .to_string()
+            .contains("does not match the proposed digest")
+    );
 
     // Kept where it was asked for, until somebody says that it was changed.
     let key = "a row/of a table";

@@ -94,7 +94,7 @@ async fn must_wait(cluster: &Cluster, node: &str) -> Child {
     let mut waiting = command.kill_on_drop(true).spawn().unwrap();
     let mut said = BufReader::new(waiting.stderr.as_mut().unwrap()).lines();
     let first = timeout(PATIENCE, said.next_line()).await.unwrap().unwrap();
-    assert_eq!(first, Some(format!("{node} must not be stopped now")));
+    assert_eq!(first, Some(format!("{node} cannot be stopped safely now")));
     waiting
 }
 

@@ -111,9 +111,9 @@ async fn one_message_comes_for_each_event_whoever_leads() {
     shared.lock().unwrap().dead = Some(refused.path);
     let taken = wait_for(PATIENCE, "another leader sends it", async || end(true)).await;
     assert_eq!(taken.message["id"], refused.message["id"]);
-    assert_eq!(taken.message["text"], "the roll to 1.1.0 (p-1) is done");
+    assert_eq!(taken.message["text"], "the roll to 1.1.0 (p-1) completed");
     let cost = taken.message["cost"].as_str().unwrap();
-    assert!(cost.starts_with("out of the balancer: 1 of 3"), "{cost}");
+    assert!(cost.starts_with("out of rotation: up to 1 of 3"), "{cost}");
 
     let came = came();
     let is_sound = |one: &Came| one.is_signed && one.path != "elsewhere";

@@ -149,7 +149,10 @@ async fn a_release_of_several_files_is_put_in_place_and_taken_back_as_one() {
     let roll = ["--yes", "roll", "1.1.0", "--url", &url, "--sha256", &digest];
     let refused = typed(&cluster, "n1", &roll).await;
     let said = String::from_utf8_lossy(&refused.stderr).into_owned();
-    assert!(said.contains("roll an archive of its directory"), "{said}");
+    assert!(
+        said.contains("roll an archive of the release directory"),
+        "{said}"
+    );
     assert_eq!(words(), ["1.0.0"; 3]);
 
     // As those type it who said once where all releases lie.

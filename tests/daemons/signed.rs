@@ -121,7 +121,7 @@ async fn each_scope_leaves_as_it_prefers(cluster: &Cluster, workshop: &Workshop<
     }
     workshop.sign("1.4.0").await;
     let (rolled, said) = roll(cluster, "n2", &["1.4.0"]).await;
-    assert!(rolled && said.contains("until a person types"), "{said}");
+    assert!(rolled && said.contains("until an operator runs"), "{said}");
     workshop.revoke("1.4.0").await;
     let stands = async |wanted: Value| {
         wait_until(PATIENCE, &format!("scopes are {wanted}"), async || {
@@ -266,9 +266,12 @@ async fn a_hostile_host_gives_no_other_a_binary() {
     let url = cluster.origin.as_ref().unwrap().url("forged");
     let unsigned = ["6.6.6", "--url", &url, "--sha256", &release.sha256];
     let (rolled, said) = roll(&cluster, "n1", &unsigned).await;
-    assert!(!rolled && said.contains("signed no such release"), "{said}");
+    assert!(!rolled && said.contains("has no signed release"), "{said}");
     let (rolled, said) = roll(&cluster, "n3", &unsigned).await;
-    assert!(!rolled && said.contains("is no signed release"), "{said}");
+    assert!(
+        !rolled && said.contains("is not a signed release"),
+        "{said}"
+    );
 
     // A repository of its own, whole and well signed, under a root of its own.
     let own = Workshop::new(&cluster, "own").await;
@@ -288,7 +291,10 @@ async fn a_hostile_host_gives_no_other_a_binary() {
     let put = put.await.unwrap();
     assert!(put.status.is_success(), "{put:?}");
     let (rolled, said) = roll(&cluster, "n3", &["6.6.6"]).await;
-    assert!(!rolled && said.contains("can be trusted now"), "{said}");
+    assert!(
+        !rolled && said.contains("failed to verify the release repository"),
+        "{said}"
+    );
 
     for host in &cluster.hosts {
         let staged = host

@@ -42,7 +42,7 @@ async fn two_scopes_roll_at_once_and_share_the_budget() {
     let third = ["--yes", "roll", "1.2.0", "--nodes", "n1", "--detach"];
     let refused = typed(&cluster, "n3", &third).await;
     let said = String::from_utf8_lossy(&refused.stderr).into_owned();
-    assert!(said.contains("plan p-1 has not ended"), "{said}");
+    assert!(said.contains("plan p-1 is still active"), "{said}");
     wait_until(2 * PATIENCE, "both are done", async || {
         let now = cluster.api.get("/cluster", PATIENCE).await;
         now.is_ok_and(|now| now["live_plans"] == json!([]))

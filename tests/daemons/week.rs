@@ -36,21 +36,21 @@ const TAKEN_BACK: i32 = 11;
 const WAITS_FOR_YOU: i32 = 13;
 
 const MESSAGES: [&str; 15] = [
-    "the drain of n2 (p-1) has begun",
-    "the drain of n2 (p-1) is done",
-    "the roll to 1.1.0 (p-2) has begun",
-    "the roll to 1.1.0 (p-2) goes back",
-    "the roll to 1.1.0 (p-2) was taken back",
-    "the roll to 1.2.0 (p-3) has begun",
-    "the roll to 1.2.0 (p-3) is paused",
-    "the roll to 1.2.0 (p-3) is done",
-    "the roll to 1.3.0 (p-4) has begun",
-    "the roll to 1.3.0 (p-4) goes back",
-    "the roll to 1.3.0 (p-4) was taken back",
-    "the restart of n1, n2, n3 (p-5) has begun",
-    "the restart of n1, n2, n3 (p-5) is done",
-    "the roll to 1.4.0 (p-6) has begun",
-    "the roll to 1.4.0 (p-6) is done",
+    "the drain of n2 (p-1) started",
+    "the drain of n2 (p-1) completed",
+    "the roll to 1.1.0 (p-2) started",
+    "the roll to 1.1.0 (p-2) is rolling back",
+    "the roll to 1.1.0 (p-2) was rolled back",
+    "the roll to 1.2.0 (p-3) started",
+    "the roll to 1.2.0 (p-3) paused",
+    "the roll to 1.2.0 (p-3) completed",
+    "the roll to 1.3.0 (p-4) started",
+    "the roll to 1.3.0 (p-4) is rolling back",
+    "the roll to 1.3.0 (p-4) was rolled back",
+    "the restart of n1, n2, n3 (p-5) started",
+    "the restart of n1, n2, n3 (p-5) completed",
+    "the roll to 1.4.0 (p-6) started",
+    "the roll to 1.4.0 (p-6) completed",
 ];
 
 #[tokio::test(flavor = "multi_thread")]
@@ -102,7 +102,7 @@ async fn a_week_costs_no_request() {
         let texts = texts(&messages);
         texts
             .last()?
-            .ends_with("1.4.0 (p-6) is done")
+            .ends_with("1.4.0 (p-6) completed")
             .then_some(texts)
     })
     .await;
@@ -111,7 +111,7 @@ async fn a_week_costs_no_request() {
     println!("net week: runs=1 violations={lost} requests={count}");
     assert!(failed.is_empty(), "{failed:#?}");
     assert_eq!(texts, MESSAGES);
-    assert!(journal.contains("incident 4711") && !journal.contains("leaves the balancer"));
+    assert!(journal.contains("incident 4711") && !journal.contains("is draining"));
 }
 
 /// Of each message the text up to its reason. One that was sent again counts once, by its id.

@@ -118,7 +118,7 @@ async fn struck(
 /// The others remember more of this member than its disk kept.
 fn takes_no_part(host: &Host) -> bool {
     let log = fs::read_to_string(host.daemon_log()).unwrap();
-    log.contains("was put back from an older copy and takes no part")
+    log.contains("was restored from an older copy and no longer takes part")
 }
 
 /// The member is asked for until it leads again.

@@ -132,7 +132,7 @@ async fn until_the_middle(ground: &mut Ground, order: &str) {
     if !goes_back {
         let shown = typed(&ground.cluster, "n3", &["scope", "partitions", "all"]).await;
         let text = String::from_utf8_lossy(&shown.stdout);
-        assert!(text.contains("n1 is cut off"), "{shown:?}");
+        assert!(text.contains("n1 is unreachable"), "{shown:?}");
     }
 }
 

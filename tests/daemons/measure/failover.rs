@@ -109,7 +109,7 @@ async fn once(cluster: &mut Cluster, turn: u64, step: Step, frozen: bool) -> Nex
     match next.map(|record| record.fact) {
         Some(Fact::Answered {
             detail: Some(why), ..
-        }) if why.contains("voting daemons would go on") => Next::Gated,
+        }) if why.contains("voters would remain") => Next::Gated,
         _ => took.map_or(Next::Over, |ms| Next::After { ms }),
     }
 }

@@ -27,7 +27,7 @@ async fn page() {
         Some(0)
     );
     browser.reads("1 of 3").await;
-    browser.reads("is watched for another").await;
+    browser.reads("soaking for another").await;
     browser.photograph("rolling").await;
     told(&cluster, "n1", &["watch", "p-1"]).await;
     browser.reads("3 nodes on 1.1.0").await;
@@ -37,7 +37,7 @@ async fn page() {
     let soon = by_alice(&["--verify-deadline", "8s"]);
     assert_eq!(roll(&cluster, &bad, &soon).await, Some(11));
     stage::all_healthy(&cluster, &observer).await;
-    browser.reads("The update to 1.2.0 was taken back").await;
+    browser.reads("The update to 1.2.0 was rolled back").await;
     browser.photograph("failed").await;
 
     // It fails on the last node alone, and the plan waits for a person.

@@ -21,7 +21,7 @@ const LAP: Duration = Duration::from_millis(100);
 /// Several of the longest elections.
 const UNDER_OLD_ID: Duration = Duration::from_secs(8);
 /// What a member answers to whoever is none.
-const REFUSED: &str = "no member of this cluster";
+const REFUSED: &str = "not a member of this cluster; if this host was removed";
 /// How `serve` ends on a store that must not be used.
 const STORAGE: &str = "exit status: 70";
 

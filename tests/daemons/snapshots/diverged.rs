@@ -76,7 +76,7 @@ async fn a_flipped_bit_is_reported_and_a_fence_refuses_every_write_until_its_bou
     wait_until(PATIENCE, "status names it", async || {
         let said = String::from_utf8(typed(&cluster, "n1", &["status"]).await.stdout).unwrap();
         let first = said.lines().next().unwrap_or_default();
-        ["ATTENTION", "n3", "other records"]
+        ["ATTENTION", "n3", "has diverged"]
             .iter()
             .all(|word| first.contains(word))
     })

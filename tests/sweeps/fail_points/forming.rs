@@ -81,7 +81,7 @@ async fn join(label: &str) -> Result<String, String> {
     }
     let again = joiner.cluster("join", &flag).await;
     let words = String::from_utf8_lossy(&again.stderr).into_owned();
-    if !again.status.success() && !words.contains("is a member of cluster") {
+    if !again.status.success() && !words.contains("is already a member of cluster") {
         return Err(format!("the second try: {words}"));
     }
     joiner.serve();
