@@ -320,7 +320,7 @@ impl NodeState {
         let (doing, for_ms) = in_plan(node, state).unwrap_or_else(|| by_itself(node, hosts, state));
         let left_ms = stays_for(node, state).filter(|_| node.reachable);
         let doing = match objection(node, hosts, state) {
-            Some(what) => format!("serves, but {what}"),
+            Some(what) => format!("serving, but {what}"),
             None => doing.to_owned(),
         };
         // A database that does not answer says no version, and its file has one all the same.

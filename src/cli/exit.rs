@@ -6,6 +6,24 @@ use std::process::ExitCode;
 use crate::api::plan::{NodeStatus, Plan, PlanStatus};
 use crate::client::{Error, Refused};
 
+/// Every exit code with its meaning, for the help and the manual.
+pub const HELP: &str = "\
+Exit codes:
+  0   Success, including a rollback or cancellation that you requested
+  1   Internal error, or an unexpected response
+  2   Invalid usage or a malformed request
+  3   The request was rejected or not confirmed, or a check returned \"no\"
+  4   The token is missing or invalid, or lacks the required role
+  5   No daemon is reachable, there is no quorum, or the request was rate limited
+  6   The command stopped waiting, and the plan is still running
+  7   The outcome is unknown. Check before retrying
+  10  The plan failed
+  11  The update was rolled back
+  12  The plan was cancelled
+  13  The plan is paused or not started, or a node needs an operator
+  70  The daemon's storage failed, or is in a newer format
+  78  The configuration is invalid, a port is in use, or `doctor` found a problem";
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Exit {
     /// The requested outcome was reached; a rollback that was asked for, too.
@@ -39,51 +57,6 @@ pub enum Failure {
 const CHECK_FIRST: &str = "the request may still take effect. Check `aegis-updates status` and `aegis-updates journal list` before retrying";
 
 impl Exit {
-    /// Every exit code with its meaning, for the help and the manual.
-    pub const MEANINGS: [(Self, &str); 14] = [
-        (
-            Self::Reached,
-            "Success, including a rollback or cancellation that you requested",
-        ),
-        (Self::Internal, "Internal error, or an unexpected response"),
-        (Self::Usage, "Invalid usage or a malformed request"),
-        (
-            Self::Refused,
-            "The request was rejected or not confirmed, or a check returned \"no\"",
-        ),
-        (
-            Self::NotAllowed,
-            "The token is missing or invalid, or lacks the required role",
-        ),
-        (
-            Self::Unavailable,
-            "No daemon is reachable, there is no quorum, or the request was rate limited",
-        ),
-        (
-            Self::StillRunning,
-            "The command stopped waiting, and the plan is still running",
-        ),
-        (
-            Self::OutcomeUnknown,
-            "The outcome is unknown. Check before retrying",
-        ),
-        (Self::PlanFailed, "The plan failed"),
-        (Self::RolledBack, "The update was rolled back"),
-        (Self::Cancelled, "The plan was cancelled"),
-        (
-            Self::NeedsOperator,
-            "The plan is paused or not started, or a node needs an operator",
-        ),
-        (
-            Self::Storage,
-            "The daemon's storage failed, or is in a newer format",
-        ),
-        (
-            Self::Configuration,
-            "The configuration is invalid, a port is in use, or `doctor` found a problem",
-        ),
-    ];
-
     /// `asked`: the end that is what was asked for.
     pub fn of_plan(plan: &Plan, asked: PlanStatus) -> Self {
         // Also a paused one, and one that keeps a node drained: its end comes by itself.

@@ -212,7 +212,7 @@ pub fn way_back(summary: &Summary, update: &NewestUpdate) -> String {
         }
         Some(taking) => {
             return format!(
-                "{to} was already rolled back by {taking}. To roll back an earlier update, find it with `aegis-updates plan list` and run `aegis-updates rollback PLAN`"
+                "{to} was already rolled back by {taking}.\nTo roll back an earlier update, find it with `aegis-updates plan list`\nand run `aegis-updates rollback PLAN`"
             );
         }
         None => {}

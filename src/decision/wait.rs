@@ -126,7 +126,7 @@ impl Wait {
 
     pub fn help_the_lost(self, node: &NodeName) -> Self {
         self.help(
-            format!("if the host of {node} is lost for good"),
+            format!("if the host of {node} is permanently lost"),
             format!("aegis-updates cluster remove {node}"),
         )
     }

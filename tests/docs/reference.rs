@@ -1,6 +1,6 @@
 //! Generates the reference pages for the CLI, exit codes, error codes and metrics.
 
-use aegis_updates::cli::Exit;
+use aegis_updates::cli::exit;
 use aegis_updates::cli::help::{self, DUPLICATES, Detail, GROUPS};
 use aegis_updates::http::error;
 use aegis_updates::metrics::catalog::SECTIONS;
@@ -126,7 +126,10 @@ fn sentence(text: &str) -> String {
 
 #[test]
 fn exit_code_page_is_current() {
-    let rows = Exit::MEANINGS.map(|(exit, meaning)| [(exit as u8).to_string(), meaning.to_owned()]);
+    let rows = exit::HELP.lines().skip(1).map(|line| {
+        let (code, meaning) = line.trim().split_once(' ').unwrap();
+        [code.to_owned(), meaning.trim().to_owned()]
+    });
     assert_current(
         "docs/reference/exit-codes.md",
         &table(["Code", "Meaning"], rows),

@@ -95,7 +95,7 @@ fn chosen(world: &World, wait: &Wait) -> Option<String> {
         let member = members.find(|member| member.name.as_str() == node);
         member.is_some_and(|member| member.off_until_ms == Some(u64::MAX))
     };
-    let lost = ["is lost for good", "a member is permanently lost"];
+    let lost = ["is permanently lost"];
     let holds = |help: &&Help| match lost.iter().any(|text| help.when.ends_with(text)) {
         true => help.command.split(' ').next_back().is_some_and(is_lost),
         false => !help.when.starts_with("on "),

@@ -89,8 +89,8 @@ impl Package<'_> {
             "Package: aegis-updates\nVersion: {}\nArchitecture: {architecture}\nSection: database\nPriority: optional\n\
              Maintainer: aegis-updates\nDepends: libc6 (>= {libc}), libgcc-s1, libstdc++6, iproute2, mount, nftables\n\
              Description: Rolling updates of an Aegis database cluster\n \
-             A daemon beside each database node puts new releases on the cluster without stopping it,\n \
-             and takes them back when a node fails its checks.\n",
+             A daemon beside each database node updates the cluster one node at a time,\n \
+             and rolls back a node that fails its checks.\n",
             self.version
         );
         let file = control.join("control");

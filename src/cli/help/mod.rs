@@ -11,8 +11,7 @@ use std::fmt::Write as _;
 use clap::{Arg, Command, CommandFactory as _};
 
 use super::args::Cli;
-use super::exit::Exit;
-use super::strategy;
+use super::{exit, strategy};
 
 /// The top-level commands by task, with the everyday commands first.
 pub const GROUPS: &[(&str, &[&str])] = &[
@@ -72,9 +71,8 @@ pub fn command(detail: Detail) -> Command {
         heading(&root, "Global options"),
     );
     let epilogue = format!(
-        "{}\n{}\nRun `aegis-updates COMMAND --help` for a command's options and examples.",
-        heading(&root, "Exit codes"),
-        exit_codes()
+        "{}\n\nRun `aegis-updates COMMAND --help` for a command's options and examples.",
+        exit::HELP
     );
     root.help_template(template).after_help(epilogue)
 }
@@ -135,11 +133,6 @@ fn grouped_commands(root: &Command) -> String {
         text.push('\n');
     }
     text
-}
-
-fn exit_codes() -> String {
-    let line = |(exit, meaning): &(Exit, &str)| format!("  {:<3} {meaning}\n", *exit as u8);
-    Exit::MEANINGS.iter().map(line).collect()
 }
 
 fn heading(command: &Command, title: &str) -> String {

@@ -11,7 +11,16 @@ use aegis_updates::orchestrator::UpdateStatus;
 use super::*;
 
 macro_rules! exit_codes {
-    ($($variant:ident = $code:literal),*) => { $(const _: () = assert!(exit::Exit::$variant as u8 == $code);)* };
+    ($($variant:ident = $code:literal),*) => {
+        $(const _: () = assert!(exit::Exit::$variant as u8 == $code);)*
+
+        #[test]
+        fn help_lists_every_exit_code() {
+            // Stops compiling when a code is added, until it is listed here too.
+            let _ = |exit: Exit| match exit { $(Exit::$variant => (),)* };
+            $(assert!(exit::HELP.contains(concat!("\n  ", $code, " ")), "{}", $code);)*
+        }
+    };
 }
 
 exit_codes! {

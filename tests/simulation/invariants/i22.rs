@@ -89,7 +89,7 @@ fn late_was_late(step: &Step<'_>) -> Result<(), String> {
         return Ok(());
     };
     let had = step.appended_ms.saturating_sub(*since_ms);
-    if !detail.starts_with("no answer")
+    if !detail.contains(" took longer than ")
         || *since_ms >= step.appended_ms
         || had + SLACK_MS >= RECONNECT_GRACE.0
     {

@@ -82,9 +82,6 @@ fn shown(world: &World, has_leader: bool) -> String {
         lines.push("-- watch, at its end".to_owned());
         lines.extend(receipt(&plan, Some(&summary)));
     }
-    for line in &lines {
-        assert!(line.chars().count() <= WIDTH, "{line}");
-    }
     lines.join("\n")
 }
 
@@ -286,6 +283,11 @@ fn status_verdict_and_the_rest_in_ten_situations() {
     if std::env::var_os("UPDATE").is_some() {
         std::fs::write(GOLDEN, &text).expect("the file is written");
     }
+    let screens = situations.iter().flat_map(|(_, screen)| screen.lines());
+    let too_wide: Vec<_> = screens
+        .filter(|line| line.chars().count() > WIDTH)
+        .collect();
+    assert!(too_wide.is_empty(), "{too_wide:#?}");
     let golden = std::fs::read_to_string(GOLDEN).unwrap_or_default();
     assert!(
         text == golden,
