@@ -61,6 +61,12 @@ async fn against(session: &Session, node: &str) -> Result<Option<String>, Error>
         if plan.is_drained() && plan.nodes.iter().any(|it| it.node.as_str() == node) {
             return Ok(None);
         }
+        if let Some(other) = plan.nodes.first().filter(|_| plan.is_drained()) {
+            let other = &other.node;
+            return Ok(Some(format!(
+                "{other} is drained by plan {live}. To return it, run `aegis-updates node undrain {other}`"
+            )));
+        }
     }
     let body = drain::asked(
         node,

@@ -140,6 +140,12 @@ impl fmt::Display for Failure {
                     Error::Unreachable { why, .. } if why.contains("Permission denied") => {
                         "you do not have access to the control socket. Use sudo, or add `--endpoint http://127.0.0.1:7460 --token-file FILE`"
                     }
+                    Error::Unreachable { why, .. } if why.contains("invalid peer certificate") => {
+                        "the daemon's certificate is not trusted, or does not match the endpoint's name. For a private CA, set `ca_file` in a context in ~/.config/aegis-updates/cli.toml"
+                    }
+                    Error::Unreachable { why, .. } if why.contains("invalid HTTP version") => {
+                        "the daemon probably uses TLS; start the endpoint with https://"
+                    }
                     Error::Unreachable { .. } => {
                         "check that the daemon is running. To contact another member, add `--endpoint URL`. If node.control_socket is not the default, add `--endpoint unix:PATH`"
                     }

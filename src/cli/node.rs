@@ -10,6 +10,7 @@ use super::exit::{Exit, Failure};
 use super::output::{self, Column, columns, size};
 use super::say::note;
 use super::{Done, Session, confirm, plan, watch};
+use crate::api::cluster::Cluster;
 use crate::api::nodes::{DatabaseLog, LabelNode, Node, Nodes, ReleaseSlot, ShownNode};
 use crate::api::plan::{Direction, PlanStatus};
 use crate::api::plans::{PlanWritten, Written};
@@ -261,6 +262,12 @@ async fn retry(session: &Session, node: &str, named: Option<String>) -> Done {
 
 /// A node that is out of service goes back by itself when it fails; one that is skipped does not.
 async fn skip(session: &Session, node: &str, named: Option<String>) -> Done {
+    let Cluster { live_plans, .. } = session.client.get("/cluster").await?;
+    if named.is_none() && live_plans.is_empty() {
+        return Err(Failure::NotConfirmed(format!(
+            "no plan is active, so there is no need to skip {node}"
+        )));
+    }
     let id = plan::meant(session, named).await?;
     let known: ShownNode = session.client.get(&format!("/nodes/{node}")).await?;
     if known.node.in_hand && known.node.reachable {

@@ -333,6 +333,10 @@ pub fn print(session: &Session, whole: &impl Serialize, plan: &Plan) {
         };
         let (calm, others): (Vec<_>, Vec<_>) = plan.nodes.iter().cloned().partition(is_calm);
         output::rows(format, whole, &others, PLAN_NODES);
+        let was_staging = |node: &PlanNode| node.status == NodeStatus::Staging;
+        if plan.ended_at.is_some() && plan.nodes.iter().any(was_staging) {
+            output::line(" The plan has ended. Nodes that were still staging were not changed.");
+        }
         data_policy::notes(plan)
             .iter()
             .for_each(|line| output::line(line));

@@ -238,7 +238,11 @@ fn newest(update: &NewestUpdate, is_quiet: bool) -> Vec<String> {
         lines.extend(let_in(update));
     }
     if is_quiet && !update.back.is_empty() {
-        lines.push("To roll back:  aegis-updates rollback".to_owned());
+        // Named in full, because a later plan may have failed before it changed any node.
+        lines.push(format!(
+            "To roll back {to}:  aegis-updates rollback {}",
+            update.plan
+        ));
     }
     lines
 }

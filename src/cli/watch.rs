@@ -199,6 +199,9 @@ pub fn receipt(plan: &Plan, summary: Option<&Summary>) -> Vec<String> {
     let versions = versions.join(" and ");
     let is_done = matches!(plan.status, PlanStatus::Completed | PlanStatus::RolledBack);
     let came = match plan.status {
+        PlanStatus::Completed if plan.kind == Kind::Drain => {
+            format!("Done{took}: {} back in rotation.", nodes_of(plan))
+        }
         PlanStatus::Completed => {
             let version = plan.version.as_ref().unwrap_or(&versions);
             format!("Done{took}: {} on {version}.", nodes_of(plan))

@@ -117,8 +117,8 @@ fn what_is_refused_names_its_key() {
 #[test]
 fn what_is_printed_holds_no_secret() {
     let text = EXAMPLE.replace(
-        "install_path",
-        "environment = { PASSWORD = \"horse\" }\nhttp = { health = { url = \"http://a:horse@db/?key=horse\" } }\ninstall_path",
+        "\ninstall_path",
+        "\nenvironment = { PASSWORD = \"horse\" }\nhttp = { health = { url = \"http://a:horse@db/?key=horse\" } }\ninstall_path",
     );
     let proxy = [("AEGIS_UPDATES_ORIGINS__PROXY", "http://a:horse@proxy:3128")];
     let mut config = read(&text, &proxy).expect("well-formed");

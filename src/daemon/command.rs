@@ -352,7 +352,9 @@ fn init_with_ca(path: &Path, given: Option<Authority>, globals: &Globals) -> Exi
                         "Created cluster {cluster}. Start the daemon on this host: `{}`",
                         starts(path, "enable --now")
                     );
-                    note!("Admin token (shown only once):");
+                    note!(
+                        "The admin token is written to standard output. It cannot be shown again."
+                    );
                     say::data(formed.token.reveal());
                 }
             }

@@ -165,8 +165,11 @@ pub async fn join(config: &Config, ticket: &JoinTicket) -> Result<Identity, Erro
         },
         csr_pem: joining.csr_pem.clone(),
         supports: Some(version::Supported::OURS),
+        owned_by: marker::owner(config.database.install().replaced())
+            .ok()
+            .flatten(),
     };
-    let admitted = ask_cluster(ticket, &ask).await;
+    let admitted = ask_cluster(config, ticket, &ask).await;
     let admitted = match (admitted, &former) {
         (Err(Error::Refused(Refusal::NameTaken { .. })), Some(former)) => {
             return Err(former.refusal(config));
@@ -215,7 +218,11 @@ fn joining(data_dir: &Path) -> Result<Joining, Error> {
     Ok(joining)
 }
 
-async fn ask_cluster(ticket: &JoinTicket, ask: &JoinAsk) -> Result<Admitted, Error> {
+async fn ask_cluster(
+    config: &Config,
+    ticket: &JoinTicket,
+    ask: &JoinAsk,
+) -> Result<Admitted, Error> {
     let body = wire::encode(ask).map_err(Error::Unreachable)?;
     let request = http::Request::builder()
         .method(Method::POST)
@@ -245,6 +252,10 @@ async fn ask_cluster(ticket: &JoinTicket, ask: &JoinAsk) -> Result<Admitted, Err
     }
     match wire::decode(answer.body()).map_err(Error::Unreachable)? {
         JoinAnswer::Admitted(admitted) => Ok(admitted),
+        JoinAnswer::OwnedByOther => Err(Error::Owned {
+            cluster: ask.owned_by.clone().unwrap_or_default(),
+            marker: marker::path(config.database.install().replaced()),
+        }),
         JoinAnswer::NotAdmitted(WriteError::Refused(refusal)) => Err(Error::Refused(refusal)),
         JoinAnswer::NotAdmitted(error) => Err(Error::Unreachable(error.to_string())),
         JoinAnswer::NoAuthority(reason) => Err(Error::Unreachable(reason)),

@@ -157,6 +157,16 @@ struct Kept {
     pm2_home: Option<PathBuf>,
 }
 
+/// Returns the command that shows the database's log, if an external process manager keeps it.
+pub fn log_command(database: &Database) -> Option<String> {
+    let unit = database.unit.as_ref()?;
+    match database.manager? {
+        Manager::Systemd => Some(format!("journalctl -u {unit}")),
+        Manager::Pm2 => Some(format!("pm2 logs {unit}")),
+        Manager::Own | Manager::Command => None,
+    }
+}
+
 impl Kept {
     fn find(database: &Database, port: u16, places: &DataDirectory) -> Result<Self, Error> {
         let path = places.data_dir.join("manager.json");

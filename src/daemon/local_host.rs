@@ -51,6 +51,8 @@ pub struct Host {
     pub tls: PathBuf,
     /// Where our own supervisor has the database write.
     pub log: PathBuf,
+    /// The command that shows the log instead, if systemd or PM2 manages the database.
+    pub log_command: Option<String>,
     /// What is wrong on this host. Blocking.
     pub doctor: Arc<dyn Fn() -> Vec<String> + Send + Sync>,
     /// `None` if the adapter cannot be built, which stops the daemon elsewhere.
@@ -185,8 +187,13 @@ impl LocalHost for Host {
     }
 
     fn database_log(&self, lines: usize) -> BoxFuture<'_, Result<Vec<String>, String>> {
-        let path = self.log.clone();
+        let (path, command) = (self.log.clone(), self.log_command.clone());
         Box::pin(files::off_runtime(move || {
+            if let Some(command) = command {
+                return Err(format!(
+                    "its process manager keeps the log; run `{command}` on that host"
+                ));
+            }
             log::tail(&path, lines).map_err(|error| format!("{}: {error}", path.display()))
         }))
     }
@@ -286,6 +293,7 @@ mod tests {
                 },
                 tls: path.clone(),
                 log: path.clone(),
+                log_command: None,
             };
             assert_eq!(host.piece(digest, 0).await.is_some(), gives);
         }

@@ -212,6 +212,7 @@ async fn begin(
         },
         tls: places.tls.clone(),
         log: config.database.log.clone(),
+        log_command: host::log_command(&config.database),
         data: host::adapter(config).ok().map(|adapter| {
             DataPreview::new(adapter, super::data_helper::helper(config, config_path))
         }),

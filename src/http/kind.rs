@@ -93,7 +93,7 @@ kinds! {
     NoPlanMeant CONFLICT "no_plan_meant"
         "specify a plan by its ID, using the routes under /plans; run `aegis-updates plan list` to see the plans",
     NoLog NOT_FOUND "no_log"
-        "read the log on that host; if systemd or PM2 manages the database, run `journalctl -u UNIT` or `pm2 logs NAME`",
+        "read the log on that host",
     MalformedReason BAD_REQUEST "malformed_reason"
         "send the reason as UTF-8 text",
     ReasonRequired BAD_REQUEST "reason_required"

@@ -96,7 +96,7 @@ refusals! {
         "run `aegis-updates plan show {plan}` to list its nodes";
     #[error("{url} is not allowed: {why}")]
     UrlNotAllowed { url: String, why: String, allowed: Vec<String> } = "url_not_allowed", Unprocessable, Client,
-        "serve the release from an allowed URL, or set the full allow list with `aegis-updates cluster set --url-allow URL,URL`";
+        "serve the release from an allowed URL, or add its origin to the allowlist; `cluster set --url-allow` replaces the whole list";
     #[error("{asked} is older than {running}, which {node} is running")]
     Downgrade { node: NodeName, running: String, asked: String } = "downgrade", Unprocessable, Client,
         "to downgrade, add --allow-downgrade";

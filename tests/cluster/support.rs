@@ -247,6 +247,7 @@ impl Group {
         let peer = listener.local_addr().unwrap().to_string();
         let request = Request::create().unwrap();
         let ask = JoinAsk {
+            owned_by: None,
             joiner: JoinCluster {
                 token: Digest::of(secret.as_bytes()),
                 nonce: Digest::of(format!("nonce of {ticket}").as_bytes()),

@@ -272,7 +272,12 @@ async fn journal_night_newest_first_filtered_and_page_by_page() {
     assert_eq!((older.out.lines().count(), older.err.as_str()), (2, ""));
 
     let whole = list(&["--all", "--limit", "1"]).await;
-    assert!(whole.out.contains("reason=db2 is slow"), "{}", whole.out);
+    let words: Vec<_> = whole.out.split_whitespace().collect();
+    assert!(
+        words.join(" ").contains("reason=db2 is slow"),
+        "{}",
+        whole.out
+    );
     rig.end().await;
 }
 

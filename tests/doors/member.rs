@@ -92,6 +92,7 @@ async fn over_tls<A: serde::Serialize, T: serde::de::DeserializeOwned>(
 
 async fn join(rig: &Rig, joiner: JoinCluster) -> Refusal {
     let ask = JoinAsk {
+        owned_by: None,
         joiner,
         csr_pem: Request::create().unwrap().csr_pem,
         supports: None,

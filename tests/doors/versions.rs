@@ -62,6 +62,7 @@ async fn a_raise_to_where_the_cluster_is_changes_nothing_and_is_no_failure() {
 
 async fn join(rig: &Rig, token: Digest, supports: Supported) -> JoinAnswer {
     let ask = JoinAsk {
+        owned_by: None,
         joiner: joiner(2, token),
         csr_pem: Request::create().unwrap().csr_pem,
         supports: Some(supports),

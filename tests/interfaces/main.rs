@@ -12,6 +12,7 @@ mod host;
 mod manifest;
 mod names;
 mod openapi;
+mod ownership;
 #[path = "../support/ports.rs"]
 mod ports;
 #[allow(dead_code, reason = "shared with other tests")]

@@ -227,7 +227,7 @@ async fn a_host_with_the_token_may_ask_to_join_and_nothing_else() {
     let answer = ask_to_join(address, ours, get(JOIN), SOON).await.unwrap();
     assert_eq!(
         answer.body(),
-        "1 heard /join from a peer without certificate"
+        "1 heard /join from a peer without a certificate"
     );
     for path in ["/health", "/raft/v1/append"] {
         let answer = ask_to_join(address, ours, get(path), SOON).await.unwrap();

@@ -332,9 +332,9 @@ impl Protector {
 }
 
 fn new_inventory(result: &TrialResult, step: usize) -> Result<&Inventory, String> {
-    result
-        .inventory(step)
-        .map_err(|why| format!("in the rehearsal, the database {why}"))
+    result.inventory(step).map_err(|why| {
+        format!("in the rehearsal, which has no network access to peers, the database {why}")
+    })
 }
 
 fn control_inventory(result: &TrialResult) -> Result<&Inventory, String> {

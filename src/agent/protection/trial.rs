@@ -303,20 +303,30 @@ async fn observe(
     step: &Step,
     adapter: &Adapter,
 ) -> Result<Observed, String> {
+    let mut last_probe = String::new();
     let healthy = async {
-        while !adapter.health().await.healthy {
+        loop {
+            let health = adapter.health().await;
+            if health.healthy {
+                break;
+            }
+            last_probe = health.detail;
             sleep(POLL).await;
         }
     };
-    tokio::select! {
+    let waited = tokio::select! {
         status = child.wait() => return Err(match status {
             Ok(status) => format!("exited ({status})"),
             Err(error) => format!("was lost: {error}"),
         }),
-        waited = timeout(trial.start_timeout.as_duration(), healthy) => {
-            waited.map_err(|_| format!("was not healthy after {}", trial.start_timeout))?;
-        }
-    }
+        waited = timeout(trial.start_timeout.as_duration(), healthy) => waited,
+    };
+    waited.map_err(|_| {
+        format!(
+            "was not healthy after {} ({last_probe})",
+            trial.start_timeout
+        )
+    })?;
     let inventory = adapter.inventory().await;
     if !inventory.is_usable() {
         let why = inventory.unknown().next().map_or("", |(_, why)| why);

@@ -64,6 +64,11 @@ pub async fn verify(session: &Session, version: &str, rebuilt: Option<&Path>) ->
 
 async fn signed(session: &Session, version: &str) -> Result<Release, Failure> {
     let known: Releases = session.client.get("/releases").await?;
+    if known.url.is_none() {
+        return Err(Failure::usage(
+            "this cluster trusts no release repository; run `aegis-updates release trust ROOT --at URL` first",
+        ));
+    }
     known.find(version).ok_or_else(|| {
         Failure::usage(format!(
             "{version} is not a signed release; list the signed releases with `aegis-updates release list`"

@@ -23,6 +23,14 @@ const HAND_ON_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl MemberService {
     pub async fn join(&self, from: PeerIdentity, ask: JoinAsk) -> JoinAnswer {
+        // Its daemon would refuse to start, and the cluster would be left with a dead member.
+        if ask
+            .owned_by
+            .as_ref()
+            .is_some_and(|owner| *owner != self.identity.cluster)
+        {
+            return JoinAnswer::OwnedByOther;
+        }
         if self.signer().is_some() {
             return self.admit(ask).await;
         }

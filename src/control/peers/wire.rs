@@ -179,10 +179,15 @@ pub struct JoinAsk {
     pub csr_pem: String,
     #[serde(default)]
     pub supports: Option<version::Supported>,
+    /// The cluster named in the ownership marker of the joiner's database, if there is one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owned_by: Option<String>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum JoinAnswer {
+    /// Another cluster manages the joiner's database. Sent only in response to `owned_by`.
+    OwnedByOther,
     Admitted(Admitted),
     NotAdmitted(WriteError),
     /// This member does not hold the CA's key, and could not reach the one that does.

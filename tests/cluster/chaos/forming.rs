@@ -96,6 +96,7 @@ impl World {
         });
         let request = Request::create().unwrap();
         let ask = JoinAsk {
+            owned_by: None,
             joiner: JoinCluster {
                 token: Digest::of(secret.as_bytes()),
                 nonce: Digest::of(format!("nonce of {name}").as_bytes()),

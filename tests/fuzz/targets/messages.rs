@@ -175,6 +175,7 @@ fn joining() -> Vec<u8> {
     };
     let csr_pem = "-----PERMIT CERTIFICATE REQUEST-----".to_owned();
     bytes(&JoinAsk {
+        owned_by: None,
         joiner,
         csr_pem,
         supports: Some(Supported::OURS),
