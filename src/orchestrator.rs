@@ -5,14 +5,14 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use aegis_updates_api::client;
+use aegis_updates_api::client::{Client, Endpoint, Settings};
+use aegis_updates_api::plan::{Plan, PlanStatus};
+use aegis_updates_api::plans::{CreatePlan, Execute, PlanWritten, RollBack, ShownPlan, Written};
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::plans::spec::Kind;
+use aegis_updates_core::plans::version;
 use serde::de::DeserializeOwned;
-
-use crate::api::plan::{Plan, PlanStatus};
-use crate::api::plans::{CreatePlan, Execute, PlanWritten, RollBack, ShownPlan, Written};
-use crate::base::digest::Digest;
-use crate::client::{self, Client, Endpoint, Settings};
-use crate::plans::spec::Kind;
-use crate::plans::version;
 
 /// Where the daemon's control socket lies, when it is not in the usual place.
 pub const CONTROL_SOCKET_VARIABLE: &str = "AEGIS_UPDATES_CONTROL_SOCKET";
@@ -50,7 +50,7 @@ pub struct UpdatePlan {
 }
 
 /// The seed's name for what the API says.
-pub use crate::api::plan::PlanStatus as UpdateStatus;
+pub use aegis_updates_api::plan::PlanStatus as UpdateStatus;
 
 /// What went wrong, with the stable code of the API or of the check made here.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -3,8 +3,9 @@
 
 use std::path::Path;
 
-use crate::agent::binary::{Applied, Error, apply_binary, installed_durably, prepare};
-use crate::base::digest::Digest;
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_host::binary::{Applied, Error, apply_binary, installed_durably, prepare};
+
 use crate::orchestrator::{self, ClusterNode, UpdateOrchestrator};
 
 /// Puts a kept binary back over the install path, if it is the expected one. At every instant the path

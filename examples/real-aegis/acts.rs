@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 
-use aegis_updates::base::duration::Millis;
-use aegis_updates::plans::strategy::OnNodeFailure;
+use aegis_updates_core::base::duration::Millis;
+use aegis_updates_core::plans::strategy::OnNodeFailure;
 use aegis_updates_testbed::act::{self, Act, Expected, Failures};
 use aegis_updates_testbed::acts::{self, body};
 use aegis_updates_testbed::cluster::Cluster;

@@ -9,7 +9,7 @@ mod rounds;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use aegis_updates::base::duration::Millis;
+use aegis_updates_core::base::duration::Millis;
 use aegis_updates_testbed::clock::Clock;
 use aegis_updates_testbed::cluster::{Cluster, Tools};
 use aegis_updates_testbed::error::Error;

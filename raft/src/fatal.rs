@@ -1,10 +1,8 @@
 //! The one way out after a failed write or fsync: the process must end, because after one failed
 //! fsync the next may claim success over lost data. Nothing is retried here.
 
-use std::fmt;
-use std::io;
-use std::sync::Arc;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
+use std::{fmt, io};
 
 /// Trips at most once. The daemon turns the hook into exit 70; until it does, every further operation
 /// of the store fails.

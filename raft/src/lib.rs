@@ -4,7 +4,6 @@
 pub mod application;
 mod durable;
 mod encoding;
-pub mod fail_point;
 pub mod fatal;
 pub mod member;
 pub mod network;

@@ -2,8 +2,7 @@
 //! and sent. No field of an openraft type is ever written to disk or to the wire: records here are.
 
 use std::cmp::Ordering;
-use std::fmt;
-use std::io;
+use std::{fmt, io};
 
 use openraft::vote::RaftLeaderId;
 use serde::{Deserialize, Serialize};

@@ -2,19 +2,20 @@
 
 use std::path::Path;
 
-use super::Config;
-use super::check::{check, host_is_local};
-use super::compat::inferred_database_address;
-use super::example::EXAMPLE;
-use super::load::load;
-use crate::cli::say::{self, note};
-use crate::cli::{ConfigVerb, Exit};
+use aegis_updates_cli::output::term;
+use aegis_updates_cli::output::term::note;
+use aegis_updates_cli::{ConfigVerb, Exit};
+use aegis_updates_server::config::Config;
+use aegis_updates_server::config::check::{check, host_is_local};
+use aegis_updates_server::config::compat::inferred_database_address;
+use aegis_updates_server::config::example::EXAMPLE;
+use aegis_updates_server::config::load::load;
 
 /// `beyond`: what is wrong with the files and users that a sound configuration names.
 pub fn run(verb: &ConfigVerb, beyond: fn(&Config) -> Vec<String>) -> Exit {
     match verb {
         ConfigVerb::Example => {
-            say::data(EXAMPLE.trim_end());
+            term::data(EXAMPLE.trim_end());
             Exit::Reached
         }
         ConfigVerb::Check { config } => judged(config, false, beyond),
@@ -37,7 +38,7 @@ fn judged(path: &Path, show: bool, beyond: fn(&Config) -> Vec<String>) -> Exit {
     if show {
         config.hide_secrets();
         match toml::to_string(&config) {
-            Ok(text) => say::data(text.trim_end()),
+            Ok(text) => term::data(text.trim_end()),
             Err(error) => {
                 note!("error: failed to print the configuration: {error}");
                 return Exit::Internal;

@@ -3,22 +3,21 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use aegis_updates_api::plans::{CreatePlan, Execute, PlanWritten};
+use aegis_updates_core::base::duration::Millis;
+use aegis_updates_core::base::ids::NodeName;
+/// What becomes of the work that clients have under way.
+pub use aegis_updates_core::plans::deadlines::InFlight as InFlightIncompatibilityAction;
+use aegis_updates_core::plans::spec::Kind;
+/// The hours in which something may be rolled.
+pub use aegis_updates_core::plans::window::Window;
+pub use aegis_updates_core::policy::{
+    Candidate as ActivationCandidate, Decision, Policy as ActivationPolicy, Reason,
+};
 use serde_json::json;
 
 use super::Error;
-use crate::api::plans::{CreatePlan, Execute, PlanWritten};
-use crate::base::duration::Millis;
-use crate::base::ids::NodeName;
 use crate::orchestrator::{connect, control_socket};
-use crate::plans::spec::Kind;
-
-/// What becomes of the work that clients have under way.
-pub use crate::plans::deadlines::InFlight as InFlightIncompatibilityAction;
-/// The hours in which something may be rolled.
-pub use crate::plans::window::Window;
-pub use crate::policy::{
-    Candidate as ActivationCandidate, Decision, Policy as ActivationPolicy, Reason,
-};
 
 /// Judges by the same rules as the cluster's leader.
 #[derive(Debug, Clone, Copy, Default)]
@@ -115,7 +114,7 @@ impl OtaManager {
             }
         };
         let client = connect(&self.socket)?;
-        let cluster: crate::api::cluster::Cluster = client.get("/cluster").await?;
+        let cluster: aegis_updates_api::cluster::Cluster = client.get("/cluster").await?;
         let live = cluster.live_plans.len();
         if live >= self.config.max_pending {
             return Err(Error::new(

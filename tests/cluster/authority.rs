@@ -3,15 +3,16 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use aegis_updates::base::ids::MemberId;
-use aegis_updates::base::limits::HEALTH_AGE_MAX;
-use aegis_updates::control::member_service::{Keys, MemberService};
-use aegis_updates::control::peers::client::{self as peer, Unanswered};
-use aegis_updates::control::peers::wire::{self, HostsAnswer};
-use aegis_updates::control::service::Service;
-use aegis_updates::fleet::ca_replacement::Phase;
-use aegis_updates::machine::state::Reply;
+use aegis_updates_core::base::ids::MemberId;
+use aegis_updates_core::base::limits::HEALTH_AGE_MAX;
+use aegis_updates_core::fleet::ca_replacement::Phase;
+use aegis_updates_core::state_machine::state::Reply;
 use aegis_updates_raft::pki::{Authority, Credentials, Request, fingerprint};
+use aegis_updates_server::control::member_service::{Keys, MemberService};
+use aegis_updates_server::control::peers::client::Unanswered;
+use aegis_updates_server::control::peers::wire::HostsAnswer;
+use aegis_updates_server::control::peers::{client as peer, wire};
+use aegis_updates_server::control::service::Service;
 use tokio::net::TcpListener;
 
 use super::support::{CLUSTER, Group, Host, LATE, One, client, eventually, token, wall_now};

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use aegis_updates::access::principal::{Principal, Role};
-use aegis_updates::access::token::Permission;
-use aegis_updates::base::digest::Digest;
-use aegis_updates::control::member_service::LocalHost;
-use aegis_updates::control::peers::wire::{HostCheck, HostCheckRequest};
-use aegis_updates::control::service::Call;
-use aegis_updates::machine::commands::{Command, CreateToken};
+use aegis_updates_core::access::principal::{Principal, Role};
+use aegis_updates_core::access::token::Permission;
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::state_machine::commands::{Command, CreateToken};
 use aegis_updates_raft::member::Timing;
+use aegis_updates_server::control::member_service::LocalHost;
+use aegis_updates_server::control::peers::wire::{HostCheck, HostCheckRequest};
+use aegis_updates_server::control::service::Call;
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 

@@ -2,9 +2,9 @@
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
-use aegis_updates::base::ids::{Generation, NodeName};
-use aegis_updates::base::limits::CLOCK_SKEW_MAX;
-use aegis_updates::fleet::view::Sample;
+use aegis_updates_core::base::ids::{Generation, NodeName};
+use aegis_updates_core::base::limits::CLOCK_SKEW_MAX;
+use aegis_updates_core::fleet::view::Sample;
 use aegis_updates_raft::store::{HostClock, Moment, SystemClock};
 
 use super::support::{Group, eventually, token};

@@ -1,10 +1,11 @@
 //! Forming, joining, voting, and that any member takes writes and answers reads.
 
-use aegis_updates::base::limits::QUORUM_ACK_AGE_MAX;
-use aegis_updates::control::service::{Consistency, MembershipAct, Order, Service, WriteError};
-use aegis_updates::machine::commands::{CloseMembership, Command};
-use aegis_updates::machine::refusal::Refusal;
-use aegis_updates::machine::state::Reply;
+use aegis_updates_api::member::{Consistency, Order};
+use aegis_updates_core::base::limits::QUORUM_ACK_AGE_MAX;
+use aegis_updates_core::state_machine::commands::{CloseMembership, Command};
+use aegis_updates_core::state_machine::refusal::Refusal;
+use aegis_updates_core::state_machine::state::Reply;
+use aegis_updates_server::control::service::{MembershipAct, Service, WriteError};
 
 use super::support::{Group, LATE, client, eventually, token};
 
@@ -33,8 +34,8 @@ async fn three_members_vote_and_a_write_at_a_follower_is_read_at_another() {
     let journal: Vec<_> = journal.iter().map(|record| (**record).clone()).collect();
     assert!(!journal.is_empty());
     assert_eq!(
-        aegis_updates::journal::record::first_break(
-            aegis_updates::machine::state::JournalHead::default().chain,
+        aegis_updates_core::journal::record::first_break(
+            aegis_updates_core::state_machine::state::JournalHead::default().chain,
             &journal
         ),
         None

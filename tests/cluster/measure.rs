@@ -4,9 +4,9 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use aegis_updates::control::service::Service;
-use aegis_updates::machine::commands::{Command, InvalidateCache};
-use aegis_updates::machine::state::Reply;
+use aegis_updates_core::state_machine::commands::{Command, InvalidateCache};
+use aegis_updates_core::state_machine::state::Reply;
+use aegis_updates_server::control::service::Service;
 use http_body_util::{BodyExt, Full};
 use hyper::Request;
 use hyper::body::Bytes;

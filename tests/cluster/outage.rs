@@ -3,13 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aegis_updates::access::principal::Principal;
-use aegis_updates::base::ids::NodeName;
-use aegis_updates::control::member_service::MemberService;
-use aegis_updates::control::service::{
-    Consistency, MembershipAct, Reading, Service, Unavailable, WriteError,
-};
-use aegis_updates::machine::state::Reply;
+use aegis_updates_api::member::{Consistency, Reading};
+use aegis_updates_core::access::principal::Principal;
+use aegis_updates_core::base::ids::NodeName;
+use aegis_updates_core::state_machine::state::Reply;
+use aegis_updates_server::control::member_service::MemberService;
+use aegis_updates_server::control::service::{MembershipAct, Service, Unavailable, WriteError};
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 use tokio::task::JoinSet;

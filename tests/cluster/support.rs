@@ -5,27 +5,31 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, SystemTime};
 
-use aegis_updates::access::token::Permission;
-use aegis_updates::base::digest::Digest;
-use aegis_updates::base::ids::MemberId;
-use aegis_updates::control::evidence::Evidence;
-use aegis_updates::control::machine::Machine;
-use aegis_updates::control::member_service::{self, Keys, LocalHost, MemberService};
-use aegis_updates::control::peers::server::{Slot, handler};
-use aegis_updates::control::peers::wire::{
-    self, Admitted, HostCheck, HostCheckRequest, JoinAnswer, JoinAsk,
+use aegis_updates_api::member::Identity;
+use aegis_updates_core::access::token::Permission;
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::ids::MemberId;
+use aegis_updates_core::state_machine::commands::{
+    Command, CreateToken, FormCluster, JoinCluster, Settings,
 };
-use aegis_updates::control::replica::{Replica, Timeouts};
-use aegis_updates::control::service::{Identity, Service, WriteError};
-use aegis_updates::control::{reconciler, term};
-use aegis_updates::machine::commands::{Command, CreateToken, FormCluster, JoinCluster, Settings};
-use aegis_updates::machine::state::Reply;
+use aegis_updates_core::state_machine::state::Reply;
 use aegis_updates_raft::application::Node as Seat;
 use aegis_updates_raft::fatal::Fatal;
 use aegis_updates_raft::member::{self, ImagePolicy, Member, Peers};
 use aegis_updates_raft::network::{Faults, JOIN, Kind, Verdict, ask_to_join};
 use aegis_updates_raft::pki::{self, Authority, Credentials, Request};
 use aegis_updates_raft::store::{self, Presence, Store};
+use aegis_updates_server::control::evidence::Evidence;
+use aegis_updates_server::control::machine::Machine;
+use aegis_updates_server::control::member_service::{Keys, LocalHost, MemberService};
+use aegis_updates_server::control::peers::server::{Slot, handler};
+use aegis_updates_server::control::peers::wire;
+use aegis_updates_server::control::peers::wire::{
+    Admitted, HostCheck, HostCheckRequest, JoinAnswer, JoinAsk,
+};
+use aegis_updates_server::control::replica::{Replica, Timeouts};
+use aegis_updates_server::control::service::{Service, WriteError};
+use aegis_updates_server::control::{member_service, reconciler, term};
 use futures_util::future::BoxFuture;
 use hyper::body::Bytes;
 use tempfile::TempDir;
@@ -35,7 +39,6 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::clocks::{SetClock, sample};
-
 pub use crate::calls::{CLUSTER, LATE, NoHost, TIMING, client, eventually, token};
 
 const SECRET: [u8; 32] = [7; 32];

@@ -4,6 +4,7 @@
 //! one, and the other modules open it. See `docs/compatibility.md`.
 
 mod cluster;
+mod encodings;
 mod fixture;
 mod interrupted_migration;
 mod live_migration;

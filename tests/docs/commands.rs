@@ -5,7 +5,8 @@
 
 use std::path::PathBuf;
 
-use aegis_updates::cli::help::{self, DUPLICATES, Detail};
+use aegis_updates_cli::help;
+use aegis_updates_cli::help::{DUPLICATES, Detail};
 use clap::Command;
 use clap::error::{ContextKind, ErrorKind};
 

@@ -1,7 +1,7 @@
 //! Generates the configuration reference from `config example`, and checks the example against the parser.
 
-use aegis_updates::config::Config;
-use aegis_updates::config::example::EXAMPLE;
+use aegis_updates_server::config::Config;
+use aegis_updates_server::config::example::EXAMPLE;
 
 use crate::{assert_current, table};
 

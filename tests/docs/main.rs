@@ -6,7 +6,9 @@
 mod commands;
 mod configuration;
 mod links;
+mod machine_paths;
 mod reference;
+mod state_diagrams;
 mod tutorial;
 
 use std::path::{Path, PathBuf};

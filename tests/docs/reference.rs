@@ -1,9 +1,9 @@
 //! Generates the reference pages for the CLI, exit codes, error codes and metrics.
 
-use aegis_updates::cli::exit;
-use aegis_updates::cli::help::{self, DUPLICATES, Detail, GROUPS};
-use aegis_updates::http::error;
-use aegis_updates::metrics::catalog::SECTIONS;
+use aegis_updates_cli::help::{DUPLICATES, Detail, GROUPS};
+use aegis_updates_cli::{exit, help};
+use aegis_updates_server::http::error;
+use aegis_updates_server::metrics::catalog::SECTIONS;
 use clap::{Arg, Command};
 
 use crate::{assert_current, table};

@@ -1,14 +1,13 @@
 //! Valid values: what simulated clusters wrote into their log, their state's rows and their hosts' ledgers.
 
-use aegis_updates::agent::machine::Ledger;
-use aegis_updates::machine::apply::{apply, apply_first_of_term, apply_membership};
-use aegis_updates::machine::state::State;
-use aegis_updates::machine::submission::{Position, Submission};
-
-use crate::random::Random;
-use crate::setting::Setting;
-use crate::world::World;
-use crate::world::log::Payload;
+use aegis_updates_core::host_machine::Ledger;
+use aegis_updates_core::state_machine::apply::{apply, apply_first_of_term, apply_membership};
+use aegis_updates_core::state_machine::state::State;
+use aegis_updates_core::state_machine::submission::{Position, Submission};
+use aegis_updates_testbed::simulation::random::Random;
+use aegis_updates_testbed::simulation::setting::Setting;
+use aegis_updates_testbed::simulation::world::World;
+use aegis_updates_testbed::simulation::world::log::Payload;
 
 /// Seeds of the simulation that end well, with releases good and bad, rollbacks, pauses and faults.
 const SEEDS: std::ops::RangeInclusive<u64> = 1..=12;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::random::Random;
+use aegis_updates_testbed::simulation::random::Random;
 
 /// What was done to an input, for the count at the end.
 pub type Kinds = BTreeMap<&'static str, u64>;

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant};
 
+use aegis_updates_testbed::simulation::random::Random;
 use serde_json::Value;
 
 use crate::mutate::{self, Kinds};
 use crate::number;
-use crate::random::Random;
 use crate::shape::Pool;
 
 /// Far beyond what any of these inputs takes, also on a machine that is busy with other things.

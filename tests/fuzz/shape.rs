@@ -3,9 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use aegis_updates_testbed::simulation::random::Random;
 use serde_json::{Map, Value, json};
-
-use crate::random::Random;
 
 /// What stands under each key anywhere in the corpus.
 #[derive(Default)]

@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use aegis_updates::agent::adapter::aegis::{Aegis, Credentials, Settings};
-use aegis_updates::agent::adapter::http::{self, Http};
-use aegis_updates::agent::adapter::{Adapter, Error, Flush, Peer, RejoinEvidence, Seen};
-use aegis_updates::agent::health::{self, HealthCheck, check_node_health, wait_for_healthy};
-use aegis_updates::base::failure::Class;
-
-use crate::support::node::{PATIENCE, Place};
-use crate::support::release::{Recipe, Release};
-use crate::support::wait::{wait_for, wait_until};
+use aegis_updates_core::base::failure::Class;
+use aegis_updates_host::adapter::aegis::{Aegis, Credentials, Settings};
+use aegis_updates_host::adapter::http::Http;
+use aegis_updates_host::adapter::{Adapter, Error, Flush, Peer, RejoinEvidence, Seen, http};
+use aegis_updates_host::health;
+use aegis_updates_host::health::{HealthCheck, check_node_health, wait_for_healthy};
+use aegis_updates_testbed::support::node::{PATIENCE, Place};
+use aegis_updates_testbed::support::release::{Recipe, Release};
+use aegis_updates_testbed::support::wait::{wait_for, wait_until};
 
 const USER: &str = "admin";
 const PASSWORD: &str = "a long enough password";
@@ -112,7 +112,7 @@ async fn a_drain_is_told_to_the_others_and_undone_by_a_heartbeat() {
     adapter.drain(&[peer(&stranger)]).await.unwrap();
     let nobody = Peer {
         name: "gone".to_owned(),
-        address: crate::support::ports::lease().address(),
+        address: aegis_updates_testbed::support::ports::lease().address(),
     };
     // A host that is off at that moment sends no client anywhere, and no update fails by it.
     adapter.drain(&[nobody, other]).await.unwrap();

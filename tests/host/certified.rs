@@ -4,11 +4,11 @@ use std::fs;
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
-use aegis_updates::agent::binary::Reach;
-use aegis_updates::agent::trust::keys::{attest, certify, keygen, signature};
-use aegis_updates::releases::certificate::{Certificate, encoded};
-use aegis_updates::releases::enclave;
-use aegis_updates::releases::manifest::Manifest;
+use aegis_updates_core::releases::certificate::{Certificate, encoded};
+use aegis_updates_core::releases::enclave;
+use aegis_updates_core::releases::manifest::Manifest;
+use aegis_updates_host::binary::Reach;
+use aegis_updates_host::trust::keys::{attest, certify, keygen, signature};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use rustls::pki_types::SubjectPublicKeyInfoDer;

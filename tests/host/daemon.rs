@@ -3,24 +3,24 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aegis_updates::agent::adapter::{Adapter, Aegis, RejoinEvidence, aegis};
-use aegis_updates::agent::binary::Reach;
-use aegis_updates::agent::boot::Boot;
-use aegis_updates::agent::driver::Driver;
-use aegis_updates::agent::executor::{Executor, Places};
-use aegis_updates::agent::ledger_file::LedgerFile;
-use aegis_updates::agent::lock::ExecutorLock;
-use aegis_updates::agent::machine::{Host as Machine, Ledger};
-use aegis_updates::agent::readiness::{State, Switch};
-use aegis_updates::agent::trust::Keyring;
-use aegis_updates::fleet::observation::{Notice, Report};
+use aegis_updates_core::fleet::observation::{Notice, Report};
+use aegis_updates_core::host_machine::{Host as Machine, Ledger};
+use aegis_updates_host::adapter::{Adapter, Aegis, RejoinEvidence, aegis};
+use aegis_updates_host::binary::Reach;
+use aegis_updates_host::boot::Boot;
+use aegis_updates_host::driver::Driver;
+use aegis_updates_host::executor::{Executor, Places};
+use aegis_updates_host::ledger_file::LedgerFile;
+use aegis_updates_host::lock::ExecutorLock;
+use aegis_updates_host::readiness::{State, Switch};
+use aegis_updates_host::trust::Keyring;
+use aegis_updates_testbed::support::node::PATIENCE;
+use aegis_updates_testbed::support::release::Recipe;
+use aegis_updates_testbed::support::wait::{wait_for, wait_until};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::log::Log;
-use crate::support::node::PATIENCE;
-use crate::support::release::Recipe;
-use crate::support::wait::{wait_for, wait_until};
 use crate::world::{Host, kill};
 
 fn driver(host: &Host, log: &Arc<Log>) -> Driver {

@@ -4,15 +4,16 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use aegis_updates::agent::binary::download::Downloaded;
-use aegis_updates::agent::binary::shared::{self, Wanted};
-use aegis_updates::agent::binary::{Client, Error, Limits, Reach, download_binary};
-use aegis_updates::base::digest::Digest;
-use aegis_updates::base::failure::Class;
-use aegis_updates::plans::origins::Origins;
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::failure::Class;
+use aegis_updates_core::plans::origins::Origins;
+use aegis_updates_host::binary::fetch::download::Downloaded;
+use aegis_updates_host::binary::fetch::shared;
+use aegis_updates_host::binary::fetch::shared::Wanted;
+use aegis_updates_host::binary::{Client, Error, Limits, Reach, download_binary};
+use aegis_updates_testbed::support::origin::{Mode, Origin};
 
 use crate::log::Log;
-use crate::support::origin::{Mode, Origin};
 
 const SIZE: usize = 300_000;
 
@@ -196,9 +197,11 @@ async fn two_downloads_of_one_artifact_do_not_mix() {
     let limits = limits();
     let first = fetch(&slow, directory.path(), &limits);
     let second = async {
-        crate::support::wait::wait_until(limits.deadline, "the first transfer runs", async || {
-            origin.reads("slow") == 1
-        })
+        aegis_updates_testbed::support::wait::wait_until(
+            limits.deadline,
+            "the first transfer runs",
+            async || origin.reads("slow") == 1,
+        )
         .await;
         fetch(&honest, directory.path(), &limits).await
     };

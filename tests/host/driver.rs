@@ -4,26 +4,26 @@
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use aegis_updates::agent::boot::{self, Boot};
-use aegis_updates::agent::driver::Driver;
-use aegis_updates::agent::effects::HostEffects;
-use aegis_updates::agent::machine::{Effect, Failure, Gave, HealthProbe, Host, Ledger, Process};
-use aegis_updates::agent::readiness::{State, Switch};
-use aegis_updates::agent::{adapter, files};
-use aegis_updates::base::digest::Digest;
-use aegis_updates::base::duration::Millis;
-use aegis_updates::fleet::intent::Goal;
-use aegis_updates::fleet::observation::{Answer, Database};
-use aegis_updates::fleet::view::Sample;
-use aegis_updates::plans::spec::Binary;
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::duration::Millis;
+use aegis_updates_core::fleet::intent::Goal;
+use aegis_updates_core::fleet::observation::{Answer, Database};
+use aegis_updates_core::fleet::view::Sample;
+use aegis_updates_core::host_machine::{Effect, Failure, Gave, HealthProbe, Host, Ledger, Process};
+use aegis_updates_core::plans::spec::Binary;
+use aegis_updates_host::boot::Boot;
+use aegis_updates_host::driver::Driver;
+use aegis_updates_host::effects::HostEffects;
+use aegis_updates_host::readiness::{State, Switch};
+use aegis_updates_host::{adapter, boot, files};
+use aegis_updates_testbed::support::node::PATIENCE;
+use aegis_updates_testbed::support::wait::wait_until;
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::log::Log;
-use crate::support::node::PATIENCE;
-use crate::support::wait::wait_until;
 
 /// A disk and an effect that take a moment, so that what is not waited for comes too early.
 const MOMENT: Duration = Duration::from_millis(3);

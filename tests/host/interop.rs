@@ -4,9 +4,10 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
+use aegis_updates_core::releases::platform;
+use aegis_updates_host::trust::make::Workshop;
+
 use super::threats::{NOW, World, binary};
-use aegis_updates::agent::trust::make::Workshop;
-use aegis_updates::agent::trust::read::platform;
 
 /// `None`: it is not there.
 pub fn python(arguments: &[PathBuf], verb: &str) -> Option<String> {

@@ -9,23 +9,23 @@ use std::os::unix::net::UnixStream;
 use std::pin::pin;
 use std::time::Duration;
 
-use aegis_updates::agent::binary::{
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::ids::PlanId;
+use aegis_updates_core::host_machine::With;
+use aegis_updates_host::binary::{
     Running as Source, apply_binary, backup_current_binary, prepare, require_writable,
 };
-use aegis_updates::agent::machine::With;
-use aegis_updates::agent::marker;
-use aegis_updates::agent::process::{ProcessManager, proc};
-use aegis_updates::agent::session::Owner;
-use aegis_updates::agent::supervisor::{Desired, Status, write_allowed};
-use aegis_updates::base::digest::Digest;
-use aegis_updates::base::ids::PlanId;
+use aegis_updates_host::marker;
+use aegis_updates_host::process::{ProcessManager, proc};
+use aegis_updates_host::session::Owner;
+use aegis_updates_host::supervisor::{Desired, Status, write_allowed};
+use aegis_updates_testbed::support::node::PATIENCE;
+use aegis_updates_testbed::support::release::Recipe;
+use aegis_updates_testbed::support::wait::wait_until;
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
 use rustix::process::Signal;
 use tokio::time::timeout;
 
-use crate::support::node::PATIENCE;
-use crate::support::release::Recipe;
-use crate::support::wait::wait_until;
 use crate::world::{Host, Mounted, kill};
 
 #[tokio::test]

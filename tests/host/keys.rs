@@ -3,11 +3,11 @@
 use std::fs;
 use std::slice::from_ref;
 
-use aegis_updates::agent::binary::Reach;
-use aegis_updates::agent::trust::Keyring;
-use aegis_updates::agent::trust::keys::keygen;
-use aegis_updates::agent::trust::make::Workshop;
-use aegis_updates::releases::repository::Repository;
+use aegis_updates_core::releases::repository::Repository;
+use aegis_updates_host::binary::Reach;
+use aegis_updates_host::trust::Keyring;
+use aegis_updates_host::trust::keys::keygen;
+use aegis_updates_host::trust::make::Workshop;
 
 use super::threats::{NOW, World, YEAR, binary, manifest};
 

@@ -3,20 +3,18 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
-use aegis_updates::agent::adapter::Peer;
-use aegis_updates::agent::binary::shared::Piece;
-use aegis_updates::agent::link::Link;
-use aegis_updates::agent::machine::Applied;
-use aegis_updates::base::digest::Digest;
-use aegis_updates::base::duration::Millis;
-use aegis_updates::base::ids::{Generation, NodeName, PlanId};
-use aegis_updates::fleet::intent::{Goal, Intent, Permit};
-use aegis_updates::fleet::node::Answered;
-use aegis_updates::fleet::observation::{Answer, Observation, Report};
-use aegis_updates::fleet::view::Sample;
-use aegis_updates::machine::refusal::Refusal;
-use aegis_updates::plans::deadlines::Deadlines;
-use aegis_updates_raft::member::WriteError;
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::duration::Millis;
+use aegis_updates_core::base::ids::{Generation, NodeName, PlanId};
+use aegis_updates_core::fleet::intent::{Goal, Intent, Permit};
+use aegis_updates_core::fleet::node::Answered;
+use aegis_updates_core::fleet::observation::{Answer, Observation, Report};
+use aegis_updates_core::fleet::view::Sample;
+use aegis_updates_core::host_machine::Applied;
+use aegis_updates_core::plans::deadlines::Deadlines;
+use aegis_updates_host::adapter::Peer;
+use aegis_updates_host::binary::fetch::shared::Piece;
+use aegis_updates_host::link::{Link, ProposalError};
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
@@ -140,7 +138,7 @@ impl Link for Log {
         Duration::ZERO
     }
 
-    fn observe(&self, observation: Observation) -> BoxFuture<'_, Result<(), WriteError<Refusal>>> {
+    fn observe(&self, observation: Observation) -> BoxFuture<'_, Result<(), ProposalError>> {
         self.apply(|applied| {
             applied.sequence = observation.sequence;
             if let Report::Answered { answer, acted } = &observation.report {
@@ -155,7 +153,7 @@ impl Link for Log {
         Box::pin(async { Ok(()) })
     }
 
-    fn permit(&self, permit: Permit) -> BoxFuture<'_, Result<(), WriteError<Refusal>>> {
+    fn permit(&self, permit: Permit) -> BoxFuture<'_, Result<(), ProposalError>> {
         self.permits.lock().unwrap().push(permit.clone());
         self.apply(|applied| applied.open.push(permit));
         Box::pin(async { Ok(()) })

@@ -6,16 +6,16 @@ use std::path::Path;
 use std::process::{Command, Output};
 use std::time::Duration;
 
-use aegis_updates::agent::binary::{apply_binary, prepare};
-use aegis_updates::agent::machine::With;
-use aegis_updates::agent::process::keeper::{Keeper, keeper_of};
-use aegis_updates::agent::process::{Life, Outside, Pm2, ProcessManager, Systemd, proc};
-use aegis_updates::base::digest::Digest;
-use aegis_updates::base::ids::PlanId;
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::ids::PlanId;
+use aegis_updates_core::host_machine::With;
+use aegis_updates_host::binary::{apply_binary, prepare};
+use aegis_updates_host::process::keeper::{Keeper, keeper_of};
+use aegis_updates_host::process::{Life, Outside, Pm2, ProcessManager, Systemd, proc};
+use aegis_updates_testbed::support::node::PATIENCE;
+use aegis_updates_testbed::support::release::Recipe;
+use aegis_updates_testbed::support::wait::{wait_for, wait_until};
 
-use crate::support::node::PATIENCE;
-use crate::support::release::Recipe;
-use crate::support::wait::{wait_for, wait_until};
 use crate::world::{Host, kill};
 
 const PM2: &str = "TESTED_PM2";

@@ -1,8 +1,8 @@
 //! Which of the signed releases a cluster is offered: another may take the place of one, or have to come before it.
 
-use aegis_updates::agent::trust::make::Workshop;
-use aegis_updates::releases::manifest::Manifest;
-use aegis_updates::releases::repository::Repository;
+use aegis_updates_core::releases::manifest::Manifest;
+use aegis_updates_core::releases::repository::Repository;
+use aegis_updates_host::trust::make::Workshop;
 use semver::Version;
 
 use super::threats::{NOW, World, YEAR, binary, manifest};

@@ -4,18 +4,15 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::plans::origins::Origins;
+use aegis_updates_host::binary::{Client, Error, Limits, Reach, download_binary, published_digest};
+use aegis_updates_server::http::transport::certificate::Certificate;
+use aegis_updates_testbed::support::origin::{Mode, Origin};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 use tokio::time::Instant;
 
-use aegis_updates::agent::binary::{
-    Client, Error, Limits, Reach, download_binary, published_digest,
-};
-use aegis_updates::base::digest::Digest;
-use aegis_updates::http::certificate::Certificate;
-use aegis_updates::plans::origins::Origins;
-
-use crate::support::origin::{Mode, Origin};
 use crate::trust;
 
 const FILE: &[u8] = b"a release";

@@ -2,12 +2,12 @@
 
 use std::fs;
 
-use aegis_updates::agent::binary::Reach;
-use aegis_updates::agent::trust::keys::signature;
-use aegis_updates::base::digest::Digest;
-use aegis_updates::releases::certificate::{Certificate, encoded};
-use aegis_updates::releases::manifest::Manifest;
-use aegis_updates::releases::provenance::Provenance;
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::releases::certificate::{Certificate, encoded};
+use aegis_updates_core::releases::manifest::Manifest;
+use aegis_updates_core::releases::provenance::Provenance;
+use aegis_updates_host::binary::Reach;
+use aegis_updates_host::trust::keys::signature;
 use serde_json::json;
 
 use super::certified::{SOURCE, judged, word, world};

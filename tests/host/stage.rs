@@ -2,12 +2,11 @@
 
 use std::fs;
 
-use aegis_updates::agent::binary::probe::Probe;
-use aegis_updates::agent::binary::{Error, stage_binary};
-use aegis_updates::agent::lock::ExecutorLock;
-use aegis_updates::base::digest::Digest;
-
-use crate::support::release::Recipe;
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_host::binary::probe::Probe;
+use aegis_updates_host::binary::{Error, stage_binary};
+use aegis_updates_host::lock::ExecutorLock;
+use aegis_updates_testbed::support::release::Recipe;
 
 fn help() -> Probe {
     Probe::new(vec!["--help".to_owned()])

@@ -6,20 +6,20 @@ use std::os::unix::fs::MetadataExt as _;
 use std::process::Command;
 use std::time::Duration;
 
-use aegis_updates::agent::binary::{
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::failure::Class;
+use aegis_updates_core::base::ids::PlanId;
+use aegis_updates_core::host_machine::With;
+use aegis_updates_host::binary::{
     Applied, Running as Source, apply_binary, backup_current_binary, prepare,
 };
-use aegis_updates::agent::machine::With;
-use aegis_updates::agent::process::{Error, ProcessManager, connections, proc};
-use aegis_updates::agent::supervisor::{Desired, Status, write_allowed};
-use aegis_updates::base::digest::Digest;
-use aegis_updates::base::failure::Class;
-use aegis_updates::base::ids::PlanId;
+use aegis_updates_host::process::{Error, ProcessManager, connections, proc};
+use aegis_updates_host::supervisor::{Desired, Status, write_allowed};
+use aegis_updates_testbed::support::node::{PATIENCE, Place};
+use aegis_updates_testbed::support::release::Recipe;
+use aegis_updates_testbed::support::wait::wait_until;
 use tokio::time::Instant;
 
-use crate::support::node::{PATIENCE, Place};
-use crate::support::release::Recipe;
-use crate::support::wait::wait_until;
 use crate::world::{Host, Mounted, kill, manager_by};
 
 #[tokio::test]

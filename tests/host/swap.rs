@@ -5,9 +5,9 @@ use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use aegis_updates::agent::binary::{Applied, Error, apply_binary, discard, prepare, prepared};
-use aegis_updates::base::digest::Digest;
-use aegis_updates::base::failure::Class;
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::failure::Class;
+use aegis_updates_host::binary::{Applied, Error, apply_binary, discard, prepare, prepared};
 use rustix::fs::{XattrFlags, getxattr, setxattr};
 
 struct Shop {

@@ -6,21 +6,20 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::plans::origins::Origins;
+use aegis_updates_core::plans::spec::Binary;
+use aegis_updates_core::releases::builders::Builders;
+use aegis_updates_core::releases::manifest::Manifest;
+use aegis_updates_core::releases::platform;
+use aegis_updates_core::releases::repository::{Metadata, Repository};
+use aegis_updates_host::binary::{Client, Reach};
+use aegis_updates_host::trust::files::Files;
+use aegis_updates_host::trust::keys::keygen;
+use aegis_updates_host::trust::make::Workshop;
+use aegis_updates_host::trust::{Error, Keyring, Read};
 use semver::Version;
 use tempfile::TempDir;
-
-use aegis_updates::agent::binary::{Client, Reach};
-use aegis_updates::agent::trust::files::Files;
-use aegis_updates::agent::trust::keys::keygen;
-use aegis_updates::agent::trust::make::Workshop;
-use aegis_updates::agent::trust::read::platform;
-use aegis_updates::agent::trust::{Error, Keyring, Read};
-use aegis_updates::base::digest::Digest;
-use aegis_updates::plans::origins::Origins;
-use aegis_updates::plans::spec::Binary;
-use aegis_updates::releases::builders::Builders;
-use aegis_updates::releases::manifest::Manifest;
-use aegis_updates::releases::repository::{Metadata, Repository};
 
 pub const YEAR: Duration = Duration::from_secs(365 * 86_400);
 /// Long before the metadata of these tests ends.

@@ -4,11 +4,10 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 
+use aegis_updates_http_client::{Named, Trust, builder, cause};
+use aegis_updates_server::http::transport::certificate::Certificate;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
-
-use aegis_updates::agent::outgoing::{Named, Trust, builder, cause};
-use aegis_updates::http::certificate::Certificate;
 
 /// A certificate and its key; it signs itself unless `more` says otherwise.
 pub fn make(

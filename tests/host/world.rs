@@ -8,15 +8,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use aegis_updates::agent::binary::Digests;
-use aegis_updates::agent::process::{Own, Running};
-use aegis_updates::agent::supervisor::{self, Settings, Status};
-use aegis_updates::base::digest::Digest;
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_host::binary::Digests;
+use aegis_updates_host::process::{Own, Running};
+use aegis_updates_host::supervisor;
+use aegis_updates_host::supervisor::{Settings, Status};
+use aegis_updates_testbed::support::node::{PATIENCE, Place};
+use aegis_updates_testbed::support::release::{Recipe, Release};
+use aegis_updates_testbed::support::wait::wait_until;
 use rustix::process::{Pid, Signal, kill_process};
-
-use crate::support::node::{PATIENCE, Place};
-use crate::support::release::{Recipe, Release};
-use crate::support::wait::wait_until;
 
 /// Names the settings file to a copy of this test that is to be a supervisor.
 const SUPERVISOR: &str = "HOST_TEST_SUPERVISOR";

@@ -7,13 +7,13 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
+use aegis_updates_testbed::support::ports::{Port, lease};
+use aegis_updates_testbed::support::release::Recipe;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::config;
-use crate::ports::{Port, lease};
-use crate::release::Recipe;
 
 /// Names a binary to observe instead of the one built with this test.
 pub const BINARY_VARIABLE: &str = "INTERFACES_BINARY";

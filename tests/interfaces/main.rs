@@ -13,20 +13,14 @@ mod manifest;
 mod names;
 mod openapi;
 mod ownership;
-#[path = "../support/ports.rs"]
-mod ports;
-#[allow(dead_code, reason = "shared with other tests")]
-#[path = "../support/release.rs"]
-mod release;
 mod scenario;
 mod status_words;
 
-use aegis_updates::cli::Cli;
+use aegis_updates_cli::Cli;
 use clap::CommandFactory as _;
-use serde_json::Value;
-
 use host::Host;
 use manifest::{Manifest, assert_compatible};
+use serde_json::Value;
 
 #[test]
 fn commands_flags_and_names_are_kept() {

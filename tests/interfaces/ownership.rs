@@ -1,6 +1,6 @@
 //! Checks that a host cannot join a cluster while another cluster manages its database.
 
-use aegis_updates::agent::marker;
+use aegis_updates_host::marker;
 
 use crate::host::Host;
 

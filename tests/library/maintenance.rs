@@ -2,9 +2,9 @@
 
 #![allow(unused_variables)]
 
-use aegis_updates::maintenance as aura_core;
 use std::time::Duration;
 
+use aegis_updates::maintenance as aura_core;
 use aegis_updates::maintenance::{
     ActivationCandidate, ActivationPolicy as AuraReleaseActivationPolicy,
     ActivationScope as AuraActivationScope, AuthorityId, Epoch, Hash32,

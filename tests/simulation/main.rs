@@ -1,26 +1,17 @@
 //! The simulation: the real `apply`, `decide`, `permit::may` and `advance` in a world of model members, hosts,
 //! clocks and faults, all from one seed. `SEEDS` and `FROM` choose the seeds; a failing one prints its command.
 
-mod coverage;
 mod explorer;
-#[path = "invariants/fabricated.rs"]
 mod fabricated;
-mod faults;
-mod invariants;
-mod met;
-mod oracle;
-mod random;
 mod scenarios;
-mod setting;
 mod stored_text;
-mod trace;
 mod way_out;
-mod world;
 
-use coverage::Coverage;
-use random::Random;
-use setting::Setting;
-use world::World;
+use aegis_updates_testbed::simulation::coverage::Coverage;
+use aegis_updates_testbed::simulation::random::Random;
+use aegis_updates_testbed::simulation::setting::Setting;
+use aegis_updates_testbed::simulation::world::World;
+use aegis_updates_testbed::simulation::{invariants, number};
 
 /// One run of the tests. No violation in 1,000 runs bounds the rate at about 3 / 1,000 = 0.3 % a seed.
 /// CI takes fewer (`SEEDS_USUAL` in `.ci/run`).
@@ -76,13 +67,6 @@ fn run(seed: u64, keep_trace: bool) -> Run {
         coverage,
         failure,
     }
-}
-
-fn number(variable: &str, otherwise: u64) -> u64 {
-    std::env::var(variable)
-        .ok()
-        .and_then(|text| text.parse().ok())
-        .unwrap_or(otherwise)
 }
 
 #[test]

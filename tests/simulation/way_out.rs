@@ -1,21 +1,22 @@
 //! Always a way out: whatever a seed left behind, somebody who types what the program prints reaches one version on
 //! every node, healthy. The person sees nothing else, and switches no host on that is lost for good.
 
-use aegis_updates::cli::Cli;
-use aegis_updates::decision::attention::explain;
-use aegis_updates::decision::waiting::{Help, Wait, WaitKind};
-use aegis_updates::machine::commands::{
+use aegis_updates_cli::Cli;
+use aegis_updates_core::decision::attention::explain;
+use aegis_updates_core::decision::waiting::{Help, Wait, WaitKind};
+use aegis_updates_core::plans::plan::{Direction, Status};
+use aegis_updates_core::plans::spec::Spec;
+use aegis_updates_core::plans::strategy::Strategy;
+use aegis_updates_core::state_machine::commands::{
     Change, ClearDrift, Command, ExecutePlan, LiftQuarantine, OpenMembership, RestoreBackups,
     ResumePlan, RollBackPlan, SkipNode,
 };
-use aegis_updates::plans::plan::{Direction, Status};
-use aegis_updates::plans::spec::Spec;
-use aegis_updates::plans::strategy::Strategy;
+use aegis_updates_testbed::simulation::invariants::i11;
+use aegis_updates_testbed::simulation::number;
+use aegis_updates_testbed::simulation::world::World;
 use clap::Parser as _;
 
-use crate::invariants::i11;
-use crate::world::World;
-use crate::{number, played};
+use crate::played;
 
 /// More words than any state needs.
 const TYPED_MAX: usize = 8;

@@ -161,8 +161,9 @@ fn table(counts: &Counts) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     #[test]
     fn a_binary_belongs_to_one_net() {

@@ -1,5 +1,5 @@
 //! `cargo xtask hosts systemd|pm2 [--aegis|--data]`: databases that a process manager keeps are adopted on three hosts, each with
-//! a systemd of its own, and rolled. What happens there stands in tests/hosts/kept.sh.
+//! a systemd of its own, and rolled. What happens there stands in tests/lab/kept.sh.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -30,7 +30,7 @@ pub fn verb(arguments: &[String]) -> Result<(), Failure> {
     };
     let mut play = Command::new("bash");
     ready.tell(&mut play);
-    play.arg(ready.workspace().join("tests/hosts/kept.sh"))
+    play.arg(ready.workspace().join("tests/lab/kept.sh"))
         .arg(manager)
         .arg(package);
     for (version, path) in releases {

@@ -1,5 +1,5 @@
 //! `cargo xtask measure`: figures of leadership on real daemons, and of what watchers cost, one line each; and
-//! screenshots of the web page. What is measured, and how, is in tests/daemons/measure and tests/doors/watchers.rs.
+//! screenshots of the web page. What is measured, and how, is in tests/e2e/measure and tests/api/watchers.rs.
 
 use crate::aegis;
 use crate::setup::{self, FEATURES};

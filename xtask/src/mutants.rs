@@ -7,10 +7,10 @@ use crate::step::{Failure, at, cargo, run, succeeds};
 
 /// Where rules live; the other rooms are words, which the tests of the faces read.
 const DEFAULT: [&str; 4] = [
-    "src/base/**",
-    "src/machine/**",
-    "src/decision/**",
-    "src/agent/machine/**",
+    "crates/core/src/base/**",
+    "crates/core/src/state_machine/**",
+    "crates/core/src/decision/**",
+    "crates/core/src/host_machine/**",
 ];
 const SEEDS: &str = "60";
 /// Of the simulation: they take longer than all other tests together, and notice what seeds do.

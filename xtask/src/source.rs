@@ -53,7 +53,7 @@ impl Metadata {
             .find(|feature| !HARMLESS.contains(feature))
         {
             return Err(Failure(format!(
-                "{name} has feature {feature}, which xtask/src/rocksdb.rs does not build: \
+                "{name} has feature {feature}, which xtask/src/rocksdb/mod.rs does not build: \
                  add its define and sources there"
             )));
         }
@@ -81,8 +81,9 @@ fn text<'a>(value: &'a Value, field: &str) -> Result<&'a str, Failure> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     fn metadata(features: &[&str]) -> Metadata {
         Metadata(json!({

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use aegis_updates::base::ids::PlanId;
-use aegis_updates::journal::fact::Fact;
+use aegis_updates_core::base::ids::PlanId;
+use aegis_updates_core::journal::fact::Fact;
 use aegis_updates_testbed::act::{self, Act};
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::error::Error;

@@ -9,7 +9,7 @@ mod script;
 
 use std::time::Duration;
 
-use aegis_updates::plans::strategy::OnNodeFailure;
+use aegis_updates_core::plans::strategy::OnNodeFailure;
 use aegis_updates_testbed::act::Act;
 use aegis_updates_testbed::acts::body;
 use aegis_updates_testbed::cluster::{Cluster, Tools};
@@ -19,10 +19,9 @@ use aegis_updates_testbed::load::{Acknowledged, Outcome};
 use aegis_updates_testbed::read_back::read_back;
 use aegis_updates_testbed::releases::Release;
 use aegis_updates_testbed::scene::Order;
-use serde_json::json;
-
 use leg::{Leg, Travelled, travel};
 use script::{Back, Script};
+use serde_json::json;
 
 /// Of what went wrong in a round, printed.
 const QUOTED_MAX: usize = 10;

@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use aegis_updates::plans::progress::Step;
+use aegis_updates_core::plans::progress::Step;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Back {

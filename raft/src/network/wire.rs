@@ -1,12 +1,13 @@
 //! The messages between members as they travel: our own records, MessagePack with named fields, so that
 //! two versions of the daemon understand each other whatever openraft's types become.
 
+use std::collections::BTreeMap;
+
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, TransferLeaderError, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 
 use super::lateness::Stamp;
 use crate::types::{Ballot, Configured, Covered, LogId, Position, Record, Types};

@@ -5,9 +5,10 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
+use aegis_updates_fail_point::fail_point;
+
 use super::Error;
 use crate::durable::{sync_directory, sync_file};
-use crate::fail_point::fail_point;
 
 pub(super) fn read(path: &Path) -> Result<Option<String>, Error> {
     match fs::read_to_string(path) {

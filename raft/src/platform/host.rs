@@ -1,15 +1,14 @@
 //! The host's own: its sockets, its threads, RocksDB.
 
 use std::io;
+pub(crate) use std::sync::mpsc::Sender;
 use std::sync::mpsc::channel;
 use std::thread::{Builder, JoinHandle};
 
-use tokio::task::{JoinError, spawn_blocking};
-
 pub(crate) use openraft_rt_tokio::TokioRuntime as Runtime;
 pub(crate) use rocksdb as rocks;
-pub(crate) use std::sync::mpsc::Sender;
 pub use tokio::net::{TcpListener, TcpStream};
+use tokio::task::{JoinError, spawn_blocking};
 
 /// Runs work that blocks where it holds nobody up, and waits for it.
 pub(crate) async fn off_runtime<T: Send + 'static>(

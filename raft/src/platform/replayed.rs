@@ -7,11 +7,10 @@ use std::time::Duration;
 
 use openraft_rt::deterministic_rng::DeterministicRng;
 use openraft_rt_tokio::TokioRuntime;
+pub(crate) use tokio::sync::mpsc::UnboundedSender as Sender;
 use tokio::sync::mpsc::unbounded_channel;
 use tokio::task::{JoinError, JoinHandle};
 use tokio::time::sleep;
-
-pub(crate) use tokio::sync::mpsc::UnboundedSender as Sender;
 pub use turmoil::net::{TcpListener, TcpStream};
 
 use super::memory;

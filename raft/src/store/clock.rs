@@ -1,8 +1,7 @@
 //! The clocks of this host, read when an entry is appended. Nothing decides on them here.
 
-use std::fs;
-use std::io;
 use std::time::{SystemTime, UNIX_EPOCH};
+use std::{fs, io};
 
 use rustix::time::{ClockId, clock_gettime};
 

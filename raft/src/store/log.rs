@@ -8,6 +8,7 @@ use std::ops::{Bound, RangeBounds};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 
+use aegis_updates_fail_point::fail_point;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use openraft::{LogIdOptionExt, OptionalSend};
 use serde::{Deserialize, Serialize};
@@ -18,7 +19,6 @@ use super::columns::{LOG, index_key, index_of, key};
 use super::database::Database;
 use super::disk::Disk;
 use crate::encoding::{decode, encode_over};
-use crate::fail_point::fail_point;
 use crate::platform::rocks::WriteBatch;
 use crate::types::{Ballot, Body, Entry, LogId, Position, Record, Types, Vote};
 

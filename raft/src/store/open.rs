@@ -6,6 +6,8 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::sync::Arc;
 
+use aegis_updates_fail_point::fail_point;
+
 use super::clock::{HostClock, SystemClock};
 use super::columns::{self, key};
 use super::database::Database;
@@ -16,7 +18,6 @@ use super::log::LogStore;
 use super::state::StateMachine;
 use crate::application::Application;
 use crate::durable::{sync_directory, sync_file};
-use crate::fail_point::fail_point;
 use crate::fatal::Fatal;
 use crate::platform::rocks::WriteBatch;
 use crate::types::Position;

@@ -8,6 +8,7 @@ use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
+use aegis_updates_fail_point::fail_point;
 use futures_util::{Stream, TryStreamExt};
 use hyper::body::Bytes;
 use openraft::OptionalSend;
@@ -20,7 +21,6 @@ use super::image::{Builder, ImageFile, install, state_rows};
 use crate::application::{
     Application, Applied, Column, EntryContext, EntryKind, Node, RestoreError, Row, StoredRow,
 };
-use crate::fail_point::fail_point;
 use crate::platform::off_runtime;
 use crate::platform::rocks::WriteBatch;
 use crate::types::{

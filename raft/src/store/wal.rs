@@ -4,8 +4,9 @@
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use aegis_updates_fail_point::fail_point;
+
 use super::database::Database;
-use crate::fail_point::fail_point;
 use crate::platform::{Sender, Worker, worker};
 
 /// Called once the sync that covers a write has ended.

@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
-use crate::support;
-use crate::support::{LATE, SOON, World, agree, eventually, leads, node, put};
 use aegis_updates_raft::application::{EntryKind, Payload};
 use aegis_updates_raft::member::{
     ImagePolicy, MembershipError, TransferError, Unavailable, WriteError,
 };
 use aegis_updates_raft::view::Role;
 use tokio::time::Instant;
+
+use crate::support;
+use crate::support::{LATE, SOON, World, agree, eventually, leads, node, put};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_that_was_away_catches_up() {

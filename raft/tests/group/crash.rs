@@ -7,14 +7,15 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 
-use crate::support;
-use crate::support::{CLUSTER, LATE, Register, SOON, TIMING, identity, node, payload};
 use aegis_updates_raft::fatal::Fatal;
 use aegis_updates_raft::member::{ImagePolicy, Member, Peers, Settings};
 use aegis_updates_raft::pki::Authority;
 use aegis_updates_raft::store::{Presence, Store};
 use tempfile::TempDir;
 use tokio::net::TcpListener;
+
+use crate::support;
+use crate::support::{CLUSTER, LATE, Register, SOON, TIMING, identity, node, payload};
 
 const DIR: &str = "RAFT_CRASH_DIR";
 const WRITERS: u64 = 8;

@@ -3,10 +3,6 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::support;
-use crate::support::{
-    CLUSTER, Host, LATE, Register, SOON, TIMING, World, agree, eventually, leads, now, put,
-};
 use aegis_updates_raft::fatal::Fatal;
 use aegis_updates_raft::member::{Member, Peers, Settings, Unavailable, WriteError};
 use aegis_updates_raft::network::{
@@ -22,6 +18,11 @@ use hyper::body::Bytes;
 use serde::Serialize;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
+
+use crate::support;
+use crate::support::{
+    CLUSTER, Host, LATE, Register, SOON, TIMING, World, agree, eventually, leads, now, put,
+};
 
 /// A member with credentials of the test's choice that knows where member 1 of another group listens.
 pub struct Stranger {

@@ -2,11 +2,12 @@
 
 use std::fs;
 
-use crate::support::{LATE, World, agree, eventually, files_in, identity, leads, node, put};
 use aegis_updates_raft::fatal::Fatal;
 use aegis_updates_raft::member::ImagePolicy;
 use aegis_updates_raft::store::{Identity, OpenError, Presence, Store};
 use tempfile::TempDir;
+
+use crate::support::{LATE, World, agree, eventually, files_in, identity, leads, node, put};
 
 fn open(dir: &TempDir, identity: Identity, presence: Presence) -> Result<Store, OpenError> {
     Store::open(dir.path(), identity, presence, Fatal::new(|_| {}))

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::cli::{Exit, Globals};
+use aegis_updates_cli::{Exit, Globals};
 
 /// Runs `cluster init` with a newly generated CA.
 pub fn init(path: &Path, globals: &Globals) -> Exit {
@@ -12,4 +12,37 @@ pub fn init(path: &Path, globals: &Globals) -> Exit {
 /// Runs `run-database` without `--detach` or `--foreground`.
 pub async fn run_database(path: &Path) -> Exit {
     super::run_supervisor(path, false, false).await
+}
+
+/// Log targets of the releases that were a single crate, and the modules that now hold that code.
+const LOG_TARGETS: [(&str, &str); 7] = [
+    (
+        "aegis_updates::agent::machine",
+        "aegis_updates_core::host_machine",
+    ),
+    ("aegis_updates::agent", "aegis_updates_host"),
+    ("aegis_updates::client", "aegis_updates_api::client"),
+    ("aegis_updates::config", "aegis_updates_server::config"),
+    ("aegis_updates::control", "aegis_updates_server::control"),
+    ("aegis_updates::daemon", "aegis_updates_server::daemon"),
+    ("aegis_updates::http", "aegis_updates_server::http"),
+];
+
+/// Translates the old targets in a `log.filter`, so that an existing configuration still selects the same logs.
+pub(super) fn log_filter(filter: &str) -> String {
+    let translate = |filter: String, (old, new): &(&str, &str)| filter.replace(old, new);
+    LOG_TARGETS.iter().fold(filter.to_owned(), translate)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::log_filter;
+
+    #[test]
+    fn old_log_targets_select_the_new_crates() {
+        assert_eq!(
+            log_filter("info,aegis_updates::agent::driver=debug,aegis_updates=warn"),
+            "info,aegis_updates_host::driver=debug,aegis_updates=warn"
+        );
+    }
 }

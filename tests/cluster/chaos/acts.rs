@@ -5,24 +5,24 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use aegis_updates::agent::boot::now_ms;
-use aegis_updates::agent::effects::HostEffects;
-use aegis_updates::agent::ledger_file::LedgerFile;
-use aegis_updates::agent::machine::{
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::duration::Millis;
+use aegis_updates_core::base::ids::NodeName;
+use aegis_updates_core::fleet::view::Sample;
+use aegis_updates_core::host_machine::{
     Effect, Failure, FailureKind, Gave, HealthProbe, Ledger, Process as Seen, Source,
 };
-use aegis_updates::agent::readiness::{State, Switch};
-use aegis_updates::agent::{adapter, files};
-use aegis_updates::base::digest::Digest;
-use aegis_updates::base::duration::Millis;
-use aegis_updates::base::ids::NodeName;
-use aegis_updates::fleet::view::Sample;
+use aegis_updates_host::boot::now_ms;
+use aegis_updates_host::effects::HostEffects;
+use aegis_updates_host::ledger_file::LedgerFile;
+use aegis_updates_host::readiness::{State, Switch};
+use aegis_updates_host::{adapter, files};
+use aegis_updates_testbed::simulation::random::Random;
 use futures_util::future::BoxFuture;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::fleet::{Fleet, Hosts};
-use super::random::Random;
 
 pub struct ModelEffects {
     pub name: NodeName,

@@ -4,20 +4,21 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aegis_updates::base::ids::{MemberId, NodeName, PlanId};
-use aegis_updates::control::service::{Consistency, Service, WriteError};
-use aegis_updates::machine::commands::{
+use aegis_updates_api::member::Consistency;
+use aegis_updates_core::base::ids::{MemberId, NodeName, PlanId};
+use aegis_updates_core::plans::plan::{Direction, Plan, Status};
+use aegis_updates_core::plans::progress;
+use aegis_updates_core::plans::spec::Spec;
+use aegis_updates_core::state_machine::commands::{
     CancelPlan, Command, ExecutePlan, PausePlan, ResumePlan, RetryNode, RollBackPlan, SkipNode,
 };
-use aegis_updates::machine::state::{Reply, State};
-use aegis_updates::plans::plan::{Direction, Plan, Status};
-use aegis_updates::plans::progress;
-use aegis_updates::plans::spec::Spec;
+use aegis_updates_core::state_machine::state::{Reply, State};
+use aegis_updates_server::control::service::{Service, WriteError};
+use aegis_updates_testbed::simulation::random::Random;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::checks::registers::Did;
-use super::random::Random;
 use super::setting::shelve;
 use super::world::World;
 

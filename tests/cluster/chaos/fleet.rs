@@ -4,15 +4,14 @@
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
-use aegis_updates::agent::boot::now_ms;
-use aegis_updates::agent::machine::{Effect, Ledger, Process as Seen};
-use aegis_updates::agent::readiness::{State, Switch};
-use aegis_updates::base::digest::Digest;
-use aegis_updates::base::ids::{Generation, NodeName};
-use aegis_updates::fleet::observation::Database;
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::ids::{Generation, NodeName};
+use aegis_updates_core::fleet::observation::Database;
+use aegis_updates_core::host_machine::{Effect, Ledger, Process as Seen};
+use aegis_updates_host::boot::now_ms;
+use aegis_updates_host::readiness::{State, Switch};
 use aegis_updates_testbed::rules::{i02, i05, i07, i08};
-
-use super::host::{Host, Shelf};
+use aegis_updates_testbed::simulation::world::host::{Host, Shelf};
 
 /// The parent waits this long before it starts a database again that ended by itself.
 const BACKOFF_MS: u64 = 300;
@@ -270,7 +269,7 @@ impl Hosts {
             installed: host.installed,
             version: process
                 .filter(|_| healthy)
-                .map(super::host::Process::says_version),
+                .map(aegis_updates_testbed::simulation::world::host::Process::says_version),
             healthy,
             drained: host.drained,
         };

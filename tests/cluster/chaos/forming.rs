@@ -4,17 +4,20 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aegis_updates::access::token::Permission;
-use aegis_updates::base::digest::Digest;
-use aegis_updates::base::ids::{MemberId, NodeName};
-use aegis_updates::base::version::Supported;
-use aegis_updates::control::member_service::MemberService;
-use aegis_updates::control::peers::wire::{self, Admitted, JoinAnswer, JoinAsk};
-use aegis_updates::control::service::Service;
-use aegis_updates::machine::commands::{Command, CreateToken, FormCluster, JoinCluster, Settings};
+use aegis_updates_core::access::token::Permission;
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::ids::{MemberId, NodeName};
+use aegis_updates_core::base::version::Supported;
+use aegis_updates_core::state_machine::commands::{
+    Command, CreateToken, FormCluster, JoinCluster, Settings,
+};
 use aegis_updates_raft::application::Node as RaftNode;
 use aegis_updates_raft::network::{JOIN, ask_to_join};
 use aegis_updates_raft::pki::{Authority, Credentials, Request, fingerprint};
+use aegis_updates_server::control::member_service::MemberService;
+use aegis_updates_server::control::peers::wire;
+use aegis_updates_server::control::peers::wire::{Admitted, JoinAnswer, JoinAsk};
+use aegis_updates_server::control::service::Service;
 use hyper::body::Bytes;
 use tokio::time::{Instant, sleep};
 

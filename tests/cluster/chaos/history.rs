@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 
-use aegis_updates::base::ids::PlanId;
-use aegis_updates::machine::state::State;
+use aegis_updates_core::base::ids::PlanId;
+use aegis_updates_core::state_machine::state::State;
 use tokio::time::Instant;
 
 use super::checks::oracle::{self, Written};

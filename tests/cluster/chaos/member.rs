@@ -4,8 +4,8 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
 
-use aegis_updates::control::machine::Published;
-use aegis_updates::control::member_service::MemberService;
+use aegis_updates_server::control::machine::Published;
+use aegis_updates_server::control::member_service::MemberService;
 use tokio::runtime::{Builder, Handle, Runtime};
 
 use super::daemon::{Place, open};

@@ -3,14 +3,14 @@
 use std::path::Path;
 use std::time::Duration;
 
-use aegis_updates::base::ids::NodeName;
-use aegis_updates::control::service::{MembershipAct, Service};
-use aegis_updates::machine::commands::{
+use aegis_updates_core::base::ids::NodeName;
+use aegis_updates_core::plans::plan::{Direction, Plan};
+use aegis_updates_core::state_machine::commands::{
     CloseMembership, Command, ResumePlan, RollBackPlan, SkipNode,
 };
-use aegis_updates::machine::state::Reply;
-use aegis_updates::plans::plan::{Direction, Plan};
+use aegis_updates_core::state_machine::state::Reply;
 use aegis_updates_raft::view::Participation;
+use aegis_updates_server::control::service::{MembershipAct, Service};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::backup::{Backup, until_closed};

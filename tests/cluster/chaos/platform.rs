@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use aegis_updates::base::ids::MemberId;
+use aegis_updates_core::base::ids::MemberId;
 use aegis_updates_raft::store::SystemClock;
 use tempfile::TempDir;
 use tokio::net::TcpListener;

@@ -4,12 +4,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aegis_updates::base::digest::Digest;
-use aegis_updates::control::service::{Consistency, Service, WriteError};
-use aegis_updates::machine::commands::{Command, ResumePlan};
-use aegis_updates::machine::image;
-use aegis_updates::machine::state::{Reply, State};
-use aegis_updates::plans::plan::Status;
+use aegis_updates_api::member::Consistency;
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::plans::plan::Status;
+use aegis_updates_core::state_machine::commands::{Command, ResumePlan};
+use aegis_updates_core::state_machine::image;
+use aegis_updates_core::state_machine::state::{Reply, State};
+use aegis_updates_server::control::service::{Service, WriteError};
+use aegis_updates_testbed::simulation::random::Random;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
@@ -17,7 +19,6 @@ use tokio::time::{Instant, sleep};
 use super::checks::registers::Did;
 use super::clients::Client;
 use super::met::Met;
-use super::random::Random;
 use super::setting::Setting;
 use super::trouble::{Trouble, supervise};
 use super::world::World;

@@ -3,17 +3,18 @@
 
 use std::collections::BTreeMap;
 
-use aegis_updates::base::digest::Digest;
-use aegis_updates::base::duration::Millis;
-use aegis_updates::plans::deadlines::Deadlines;
-use aegis_updates::plans::spec::{Binary, Release};
-use aegis_updates::plans::strategy::{
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::duration::Millis;
+use aegis_updates_core::plans::deadlines::Deadlines;
+use aegis_updates_core::plans::spec::{Binary, Release};
+use aegis_updates_core::plans::strategy::{
     OnHandoffFailure, OnNodeFailure, OnQuorumLoss, OnUnreachable, Strategy,
 };
+use aegis_updates_testbed::simulation::random::Random;
+use aegis_updates_testbed::simulation::world::host;
+use aegis_updates_testbed::simulation::world::host::Behaviour;
 
 use super::fleet::Hosts;
-use super::host::{self, Behaviour};
-use super::random::Random;
 
 #[derive(Debug, Clone)]
 pub struct Setting {

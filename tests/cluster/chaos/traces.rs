@@ -1,11 +1,11 @@
 //! Writes that leave a trace under a name of their own, sent under a key: again while their outcome is
 //! unknown, and now and then once more.
 
-use aegis_updates::base::digest::Digest;
-use aegis_updates::control::peers::wire::Written as Answer;
-use aegis_updates::control::service::{Call, WriteError};
-use aegis_updates::machine::commands::Command;
-use aegis_updates::machine::submission::RequestKey;
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::state_machine::commands::Command;
+use aegis_updates_core::state_machine::submission::RequestKey;
+use aegis_updates_server::control::peers::wire::Written as Answer;
+use aegis_updates_server::control::service::{Call, WriteError};
 
 use super::checks::oracle::Written;
 use super::clients::Client;

@@ -5,17 +5,17 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aegis_updates::agent::boot::now_ms;
-use aegis_updates::base::ids::NodeName;
-use aegis_updates::control::service::Service;
-use aegis_updates::machine::commands::{Command, PausePlan};
-use aegis_updates::machine::state::Reply;
+use aegis_updates_core::base::ids::NodeName;
+use aegis_updates_core::state_machine::commands::{Command, PausePlan};
+use aegis_updates_core::state_machine::state::Reply;
+use aegis_updates_host::boot::now_ms;
+use aegis_updates_server::control::service::Service;
+use aegis_updates_testbed::simulation::random::Random;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::member::Life;
 use super::platform;
-use super::random::Random;
 use super::weather::Rough;
 use super::world::World;
 use crate::support::client;
@@ -171,7 +171,7 @@ impl Trouble {
     async fn transfer(&mut self) {
         let to = self.world.any();
         let actor = client(Command::PausePlan(PausePlan {
-            plan: aegis_updates::base::ids::PlanId(0),
+            plan: aegis_updates_core::base::ids::PlanId(0),
         }))
         .actor;
         let asked = self.world.any();

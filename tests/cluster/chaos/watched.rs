@@ -4,19 +4,19 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use aegis_updates::agent::boot::now_ms;
-use aegis_updates::base::digest::Digest;
-use aegis_updates::base::ids::{Generation, MemberId, NodeName};
-use aegis_updates::control::machine::{Machine, Published};
-use aegis_updates::journal::fact::Fact;
-use aegis_updates::journal::record::Record;
-use aegis_updates::machine::check::check;
-use aegis_updates::machine::image;
-use aegis_updates::machine::state::State;
-use aegis_updates::plans::strategy::Strategy;
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::ids::{Generation, MemberId, NodeName};
+use aegis_updates_core::journal::fact::Fact;
+use aegis_updates_core::journal::record::Record;
+use aegis_updates_core::plans::strategy::Strategy;
+use aegis_updates_core::state_machine::check::check;
+use aegis_updates_core::state_machine::image;
+use aegis_updates_core::state_machine::state::State;
+use aegis_updates_host::boot::now_ms;
 use aegis_updates_raft::application::{
     Application, Applied, Column, EntryContext, RestoreError, Row, StoredRow,
 };
+use aegis_updates_server::control::machine::{Machine, Published};
 use aegis_updates_testbed::rules::standing::Standing;
 use aegis_updates_testbed::rules::{self, ended, i08, i14};
 

@@ -5,10 +5,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use aegis_updates_raft::network::{Faults, Kind, Verdict};
+use aegis_updates_testbed::simulation::random::Random;
 
 use super::met::Met;
 use super::platform;
-use super::random::Random;
 
 /// In percent of all messages.
 #[derive(Debug, Clone, Copy, Default)]

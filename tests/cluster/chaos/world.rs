@@ -6,22 +6,22 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use aegis_updates::base::digest::Digest;
-use aegis_updates::base::ids::{MemberId, NodeName};
-use aegis_updates::control::member_service::MemberService;
-use aegis_updates::control::reconciler::Probe;
-use aegis_updates::control::service::Service;
-use aegis_updates::machine::state::State;
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::ids::{MemberId, NodeName};
+use aegis_updates_core::state_machine::state::State;
 use aegis_updates_raft::pki::Authority;
+use aegis_updates_server::control::member_service::MemberService;
+use aegis_updates_server::control::reconciler::Probe;
+use aegis_updates_server::control::service::Service;
+use aegis_updates_testbed::simulation::random::Random;
+use aegis_updates_testbed::simulation::world::host::{Behaviour, Release, Shelf};
 use tokio::time::timeout;
 
 use super::daemon::Place;
 use super::fleet::Fleet;
 use super::history::History;
-use super::host::{Behaviour, Release, Shelf};
 use super::member::Life;
 use super::met::Met;
-use super::random::Random;
 use super::setting::Setting;
 use super::watched::Watch;
 use super::weather::Weather;
@@ -58,7 +58,7 @@ impl World {
         let mut random = Random::new(seed);
         let old = Digest::of(b"1.0.0");
         let release = Release {
-            binary: aegis_updates::plans::spec::Binary {
+            binary: aegis_updates_core::plans::spec::Binary {
                 version: "1.0.0".to_owned(),
                 digest: old,
             },
@@ -177,7 +177,7 @@ impl World {
         let fleet = self.fleet.clone();
         Arc::new(move |address| {
             let serves = fleet.with(|hosts| {
-                let now = aegis_updates::agent::boot::now_ms();
+                let now = aegis_updates_host::boot::now_ms();
                 let mut all = hosts.all.iter();
                 all.any(|(name, one)| {
                     address == format!("http://{name}:1") && one.host.is_healthy(now)

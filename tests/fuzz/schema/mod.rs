@@ -9,24 +9,24 @@ use std::process::Output;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aegis_updates::access::principal::Role;
-use aegis_updates::access::token::Permission;
-use aegis_updates::http::api::Api;
-use aegis_updates::http::limiter::Limiter;
-use aegis_updates::http::listen::serve_tcp;
-use aegis_updates::http::openapi;
-use aegis_updates::http::router::router;
-use aegis_updates::plans::strategy::Strategy;
+use aegis_updates_core::access::principal::Role;
+use aegis_updates_core::access::token::Permission;
+use aegis_updates_core::plans::strategy::Strategy;
+use aegis_updates_server::http::api::Api;
+use aegis_updates_server::http::middleware::limiter::Limiter;
+use aegis_updates_server::http::openapi;
+use aegis_updates_server::http::router::router;
+use aegis_updates_server::http::transport::listen::serve_tcp;
+use aegis_updates_testbed::in_process::rig::{ME, Rig};
+use aegis_updates_testbed::in_process::scene::{secret_of, spec, token};
 use axum::middleware::from_fn_with_state;
 use tokio::net::TcpListener;
 use tokio::process::Command;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
+use watch::Watch;
 
 use crate::number;
-use crate::rig::{ME, Rig};
-use crate::scene::{secret_of, spec, token};
-use watch::Watch;
 
 /// Where the fuzzer is, as `cargo xtask setup` installs it.
 const VARIABLE: &str = "TESTED_PYTHON";

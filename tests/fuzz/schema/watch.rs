@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use aegis_updates_testbed::in_process::rig::{LATE, Rig};
 use axum::body::{Body, Bytes};
 use axum::extract::{Request, State};
 use axum::http::response::Parts;
@@ -10,8 +11,6 @@ use axum::http::{Response, StatusCode, header};
 use axum::middleware::Next;
 use http_body_util::BodyExt as _;
 use tokio::time::Instant;
-
-use crate::rig::{LATE, Rig};
 
 /// Enough to see what is wrong.
 const SHOWN_MAX: usize = 5;

@@ -4,8 +4,8 @@ use std::fs::{self, File};
 use std::io::{Seek as _, Write as _};
 use std::path::Path;
 
-use aegis_updates::agent::binary::archive::{chosen, is_one};
-use aegis_updates::agent::binary::extract::extract;
+use aegis_updates_host::binary::archive::extract::extract;
+use aegis_updates_host::binary::archive::{chosen, is_one};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use zip::write::SimpleFileOptions;

@@ -1,8 +1,8 @@
 //! The configuration: text, and after it environment variables. What is read says the same when it is written.
 
-use aegis_updates::config::check::check;
-use aegis_updates::config::example::EXAMPLE;
-use aegis_updates::config::load::parse;
+use aegis_updates_server::config::check::check;
+use aegis_updates_server::config::example::EXAMPLE;
+use aegis_updates_server::config::load::parse;
 
 use crate::runner::{Target, Verdict};
 

@@ -1,17 +1,17 @@
 //! Entries of the log: whatever can be read is applied, panics never, and leaves a state in which all holds.
 
-use aegis_updates::access::principal::Principal;
-use aegis_updates::base::ids::PlanId;
-use aegis_updates::control::machine::{decode_submission, encode_submission};
-use aegis_updates::machine::apply::apply;
-use aegis_updates::machine::check::check;
-use aegis_updates::machine::commands::{
+use aegis_updates_core::access::principal::Principal;
+use aegis_updates_core::base::ids::PlanId;
+use aegis_updates_core::state_machine::apply::apply;
+use aegis_updates_core::state_machine::check::check;
+use aegis_updates_core::state_machine::commands::{
     Command, ExecutePlan, LoseQuorum, OpenTerm, RollBackPlan, Tick,
 };
-use aegis_updates::machine::image;
-use aegis_updates::machine::refusal::Refusal;
-use aegis_updates::machine::state::{Reply, State};
-use aegis_updates::machine::submission::{Position, Submission};
+use aegis_updates_core::state_machine::image;
+use aegis_updates_core::state_machine::refusal::Refusal;
+use aegis_updates_core::state_machine::state::{Reply, State};
+use aegis_updates_core::state_machine::submission::{Position, Submission};
+use aegis_updates_server::control::machine::{decode_submission, encode_submission};
 use serde_json::Value;
 
 use crate::corpus::{Moment, moments};

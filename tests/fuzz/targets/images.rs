@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use aegis_updates::machine::image;
+use aegis_updates_core::state_machine::image;
 use aegis_updates_raft::application::Column;
 use aegis_updates_raft::store::image_rows;
 

@@ -1,9 +1,9 @@
 //! Ledger files: one that is read is the same when it is written again, and no host's machine panics over it.
 
-use aegis_updates::agent::machine::{Applied, HealthProbe, Host, Input, Ledger, Now, advance};
-use aegis_updates::base::digest::Digest;
-use aegis_updates::base::ids::Generation;
-use aegis_updates::fleet::observation::Database;
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::ids::Generation;
+use aegis_updates_core::fleet::observation::Database;
+use aegis_updates_core::host_machine::{Applied, HealthProbe, Host, Input, Ledger, Now, advance};
 
 use crate::corpus::ledgers;
 use crate::runner::{Shape, Target, Verdict};

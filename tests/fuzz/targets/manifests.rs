@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
 
-use aegis_updates::agent::trust::keys::{attest, certify, keygen};
-use aegis_updates::base::digest::Digest;
-use aegis_updates::releases::builders::Builders;
-use aegis_updates::releases::enclave;
-use aegis_updates::releases::manifest::Manifest;
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::releases::builders::Builders;
+use aegis_updates_core::releases::enclave;
+use aegis_updates_core::releases::manifest::Manifest;
+use aegis_updates_host::trust::keys::{attest, certify, keygen};
 use rustls::pki_types::SubjectPublicKeyInfoDer;
 use rustls::pki_types::pem::PemObject as _;
 use serde_json::{Value, json};

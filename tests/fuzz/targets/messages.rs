@@ -1,18 +1,18 @@
 //! What members say to each other: Raft's bodies, and the product's own. Whatever is read is written so that it is
 //! read the same again.
 
-use aegis_updates::access::principal::{Principal, Role};
-use aegis_updates::base::digest::Digest;
-use aegis_updates::base::version::Supported;
-use aegis_updates::control::machine::encode_submission;
-use aegis_updates::control::peers::wire::{
+use aegis_updates_core::access::principal::{Principal, Role};
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::version::Supported;
+use aegis_updates_core::fleet::view::Sample;
+use aegis_updates_core::state_machine::commands::{AcceptPermit, Command, JoinCluster};
+use aegis_updates_raft::network::bodies;
+use aegis_updates_server::control::machine::encode_submission;
+use aegis_updates_server::control::peers::wire::{
     CertifyAsk, ExplainAnswer, HostCheckRequest, HostsAnswer, JoinAnswer, JoinAsk, PermitAnswer,
     PermitRequest, PreviewAnswer, PreviewAsk, ReplaceAsk, SampleAnswer, SampleAsk, SteerAnswer,
     SteerAsk, SubmitAnswer, SubmitAsk, decode, encode,
 };
-use aegis_updates::fleet::view::Sample;
-use aegis_updates::machine::commands::{AcceptPermit, Command, JoinCluster};
-use aegis_updates_raft::network::bodies;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

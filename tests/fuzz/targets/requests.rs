@@ -3,17 +3,18 @@
 
 use std::sync::Arc;
 
-use aegis_updates::access::principal::Role;
-use aegis_updates::http::api::Api;
-use aegis_updates::http::limiter::Limiter;
-use aegis_updates::http::router::{PREFIX, ROUTES, router};
+use aegis_updates_api::PREFIX;
+use aegis_updates_core::access::principal::Role;
+use aegis_updates_server::http::api::Api;
+use aegis_updates_server::http::middleware::limiter::Limiter;
+use aegis_updates_server::http::router::{ROUTES, router};
+use aegis_updates_testbed::in_process::memory::{Core, secret_of};
 use axum::body::Body;
 use axum::http::{Request, Response, header};
 use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
 use tower::ServiceExt as _;
 
-use crate::memory::{Core, secret_of};
 use crate::runner::{Shape, Target, Verdict};
 
 /// An input is a JSON text: the route's number, what stands for each parameter of its path, query, headers, body.

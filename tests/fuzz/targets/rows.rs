@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use aegis_updates::machine::check::check;
-use aegis_updates::machine::image::{all, restore};
-use aegis_updates::machine::table::Stored as Row;
+use aegis_updates_core::state_machine::check::check;
+use aegis_updates_core::state_machine::image::{all, restore};
+use aegis_updates_core::state_machine::table::Stored as Row;
 
 use crate::corpus::moments;
 use crate::runner::{Target, Verdict};

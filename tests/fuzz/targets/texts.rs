@@ -3,12 +3,12 @@
 use std::fmt::{Debug, Display};
 use std::str::FromStr;
 
-use aegis_updates::access::principal::Role;
-use aegis_updates::access::secret::JoinTicket;
-use aegis_updates::base::digest::Digest;
-use aegis_updates::base::duration::Millis;
-use aegis_updates::base::ids::{NodeName, PlanId};
-use aegis_updates::plans::origins::Origins;
+use aegis_updates_core::access::principal::Role;
+use aegis_updates_core::access::secret::JoinTicket;
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::duration::Millis;
+use aegis_updates_core::base::ids::{NodeName, PlanId};
+use aegis_updates_core::plans::origins::Origins;
 
 use crate::runner::{Target, Verdict};
 

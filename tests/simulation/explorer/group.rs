@@ -4,26 +4,25 @@
 use std::fmt::Write as _;
 use std::rc::Rc;
 
-use aegis_updates::access::principal::{Principal, Role};
-use aegis_updates::agent::machine::Input;
-use aegis_updates::base::digest::Digest;
-use aegis_updates::base::duration::Millis;
-use aegis_updates::decision::decide::{Decision, decide};
-use aegis_updates::decision::permit;
-use aegis_updates::fleet::view::{ClusterView, Heard, Host, Sample, Voter};
-use aegis_updates::machine::apply::{Outcome, apply, apply_first_of_term};
-use aegis_updates::machine::check::check;
-use aegis_updates::machine::commands::{AcceptPermit, Command, OpenTerm};
-use aegis_updates::machine::image;
-use aegis_updates::machine::refusal::Refusal;
-use aegis_updates::machine::state::State;
-use aegis_updates::machine::submission::{Position, Submission};
-
+use aegis_updates_core::access::principal::{Principal, Role};
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::duration::Millis;
+use aegis_updates_core::decision::decide::{Decision, decide};
+use aegis_updates_core::decision::permit;
+use aegis_updates_core::fleet::view::{ClusterView, Heard, Host, Sample, Voter};
+use aegis_updates_core::host_machine::Input;
+use aegis_updates_core::state_machine::apply::{Outcome, apply, apply_first_of_term};
+use aegis_updates_core::state_machine::check::check;
+use aegis_updates_core::state_machine::commands::{AcceptPermit, Command, OpenTerm};
+use aegis_updates_core::state_machine::image;
+use aegis_updates_core::state_machine::refusal::Refusal;
+use aegis_updates_core::state_machine::state::State;
+use aegis_updates_core::state_machine::submission::{Position, Submission};
 use aegis_updates_testbed::rules::i02;
+use aegis_updates_testbed::simulation::invariants::{facts, i10};
+use aegis_updates_testbed::simulation::oracle::{Step, Times};
 
 use super::small::{HOSTS, Letter, PLAN, Small, Stamped, member, name};
-use crate::invariants::{facts, i10};
-use crate::oracle::{Step, Times};
 
 impl Small {
     pub fn position(&self) -> Position {

@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use aegis_updates::agent::machine::{
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::fleet::observation::{Database, Report};
+use aegis_updates_core::host_machine::{
     Action, Applied, Done, Effect, Failure, FailureKind, Gave, HealthProbe, Host as Machine, Input,
     Now, Process, Source, advance,
 };
-use aegis_updates::base::digest::Digest;
-use aegis_updates::fleet::observation::{Database, Report};
 
 use super::small::{HOSTS, Letter, PLAN, Small, name, new};
 

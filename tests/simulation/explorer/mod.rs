@@ -9,7 +9,7 @@ mod small;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
-use aegis_updates::base::digest::Digest;
+use aegis_updates_core::base::digest::Digest;
 use moves::{Kind, Move};
 use small::{Setup, Small};
 
@@ -31,7 +31,7 @@ struct Visited {
 /// Every state that `troubles` troubles of these kinds can lead to, as far as the bound reaches. Breadth first, so
 /// that a path to something wrong is a shortest one.
 fn explore(setup: Setup, kinds: &[Kind], troubles: u8) -> Result<Visited, String> {
-    let states_max = crate::number("STATES", STATES) as usize;
+    let states_max = aegis_updates_testbed::simulation::number("STATES", STATES) as usize;
     let mut start = Small::start(setup);
     let first = start.fingerprint();
     let mut parents: HashMap<Digest, (Digest, Option<Move>)> =
@@ -97,7 +97,7 @@ fn told(what: &str, setup: Setup, kinds: &[Kind], troubles: u8) -> Visited {
 
 /// How many troubles a path may have: one in CI, `TROUBLES` for more.
 fn troubles() -> u8 {
-    crate::number("TROUBLES", 1) as u8
+    aegis_updates_testbed::simulation::number("TROUBLES", 1) as u8
 }
 
 #[test]

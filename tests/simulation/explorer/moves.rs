@@ -1,8 +1,10 @@
 //! What can happen next, and doing it. A usual move is what any run is made of; a trouble strikes a bounded
 //! number of times on a path. Time passes only when nothing else is left to do, or as a trouble.
 
-use aegis_updates::machine::commands::{CancelPlan, Command, FailHandoff, PausePlan, RollBackPlan};
-use aegis_updates::plans::plan::Status;
+use aegis_updates_core::plans::plan::Status;
+use aegis_updates_core::state_machine::commands::{
+    CancelPlan, Command, FailHandoff, PausePlan, RollBackPlan,
+};
 
 use super::small::{HOSTS, PLAN, Small, member, name};
 

@@ -3,22 +3,22 @@
 
 use std::rc::Rc;
 
-use aegis_updates::access::principal::Principal;
-use aegis_updates::access::token::Permission;
-use aegis_updates::agent::machine::{Effect, Host as Machine, Ledger};
-use aegis_updates::base::digest::Digest;
-use aegis_updates::base::duration::Millis;
-use aegis_updates::base::ids::{MemberId, NodeName, PlanId};
-use aegis_updates::fleet::intent::Permit;
-use aegis_updates::fleet::observation::Observation;
-use aegis_updates::machine::apply::apply_membership;
-use aegis_updates::machine::commands::{
+use aegis_updates_core::access::principal::Principal;
+use aegis_updates_core::access::token::Permission;
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::duration::Millis;
+use aegis_updates_core::base::ids::{MemberId, NodeName, PlanId};
+use aegis_updates_core::fleet::intent::Permit;
+use aegis_updates_core::fleet::observation::Observation;
+use aegis_updates_core::host_machine::{Effect, Host as Machine, Ledger};
+use aegis_updates_core::plans::deadlines::Deadlines;
+use aegis_updates_core::plans::spec::{Release, Spec};
+use aegis_updates_core::plans::strategy::{OnNodeFailure, Strategy};
+use aegis_updates_core::state_machine::apply::apply_membership;
+use aegis_updates_core::state_machine::commands::{
     Command, CreateToken, ExecutePlan, FormCluster, JoinCluster, Settings,
 };
-use aegis_updates::machine::state::State;
-use aegis_updates::plans::deadlines::Deadlines;
-use aegis_updates::plans::spec::{Release, Spec};
-use aegis_updates::plans::strategy::{OnNodeFailure, Strategy};
+use aegis_updates_core::state_machine::state::State;
 
 pub const HOSTS: usize = 3;
 /// The only plan.

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use aegis_updates::plans::plan::Status;
-use aegis_updates::plans::strategy::OnNodeFailure;
+use aegis_updates_core::plans::plan::Status;
+use aegis_updates_core::plans::strategy::OnNodeFailure;
+use aegis_updates_testbed::simulation::setting::{plain, shelve};
+use aegis_updates_testbed::simulation::world::host::Behaviour;
 
 use super::{begun, ends, story};
-use crate::setting::{plain, shelve};
-use crate::world::host::Behaviour;
 
 #[test]
 fn with_rollback_all_both_nodes_go_back() {

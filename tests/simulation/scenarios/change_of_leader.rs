@@ -1,8 +1,8 @@
 //! I22: leadership moves in every step, and nothing is rolled back, failed or repeated.
 
-use aegis_updates::base::ids::MemberId;
-use aegis_updates::plans::plan::Status;
-use aegis_updates::plans::progress::Step;
+use aegis_updates_core::base::ids::MemberId;
+use aegis_updates_core::plans::plan::Status;
+use aegis_updates_core::plans::progress::Step;
 
 use super::{ends, starts, story, three, until_in};
 

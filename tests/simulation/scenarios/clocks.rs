@@ -1,11 +1,10 @@
 //! I22: wall clocks jump by hours and years, and no deadline of a plan notices; and no leader moves the replicated
 //! wall time by its own clock.
 
-use aegis_updates::plans::plan::Status;
-use aegis_updates::plans::progress::Step;
-
-use crate::world::World;
-use crate::world::member::Member;
+use aegis_updates_core::plans::plan::Status;
+use aegis_updates_core::plans::progress::Step;
+use aegis_updates_testbed::simulation::world::World;
+use aegis_updates_testbed::simulation::world::member::Member;
 
 use super::{ends, starts, story, three, until_in};
 

@@ -1,8 +1,8 @@
 //! A final plan is rolled back while a database of it is down.
 
-use aegis_updates::fleet::observation::{Notice, Observation, Report};
-use aegis_updates::machine::commands::{Command, RollBackPlan};
-use aegis_updates::plans::plan::Status;
+use aegis_updates_core::fleet::observation::{Notice, Observation, Report};
+use aegis_updates_core::plans::plan::Status;
+use aegis_updates_core::state_machine::commands::{Command, RollBackPlan};
 
 use super::{by, by_the_leader, ends, three};
 

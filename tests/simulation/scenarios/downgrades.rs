@@ -1,11 +1,11 @@
 //! I21: what would take a node to an older version is refused up front, when the plan is made and when it starts.
 
-use aegis_updates::base::digest::Digest;
-use aegis_updates::machine::commands::{Command, ExecutePlan};
-use aegis_updates::machine::refusal::Refusal;
-use aegis_updates::plans::plan::Status;
-use aegis_updates::plans::spec::{Release, Spec};
-use aegis_updates::plans::strategy::Strategy;
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::plans::plan::Status;
+use aegis_updates_core::plans::spec::{Release, Spec};
+use aegis_updates_core::plans::strategy::Strategy;
+use aegis_updates_core::state_machine::commands::{Command, ExecutePlan};
+use aegis_updates_core::state_machine::refusal::Refusal;
 
 use super::{by_the_leader, ends, three};
 

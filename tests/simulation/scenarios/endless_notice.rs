@@ -1,11 +1,11 @@
 //! Durations that an operator may ask for and no clock will reach.
 
-use aegis_updates::base::duration::Millis;
-use aegis_updates::machine::commands::{Command, LoseQuorum};
-use aegis_updates::plans::plan::Status;
+use aegis_updates_core::base::duration::Millis;
+use aegis_updates_core::plans::plan::Status;
+use aegis_updates_core::state_machine::commands::{Command, LoseQuorum};
+use aegis_updates_testbed::simulation::setting::plain;
 
 use super::{PLAN_MS, begun, by_the_leader, story};
-use crate::setting::plain;
 
 /// Found by the fuzz net: the end of the notice was added up beyond what a number holds. Every member that applied the
 /// loss of quorum failed, and failed again at each start; a build without checks saw a notice that was over.

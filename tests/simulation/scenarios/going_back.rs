@@ -1,16 +1,17 @@
 //! Nodes that are rolled back, and what must not keep them there.
 
-use aegis_updates::access::principal::{Principal, Role};
-use aegis_updates::base::ids::{MemberId, NodeName};
-use aegis_updates::base::limits::GRANT_AGE_MAX;
-use aegis_updates::fleet::intent::Goal;
-use aegis_updates::fleet::view::Sample;
-use aegis_updates::machine::commands::{Command, RollBackPlan, SkipNode};
-use aegis_updates::plans::plan::Status;
-use aegis_updates::plans::progress::{self, Progress, Step};
+use aegis_updates_core::access::principal::{Principal, Role};
+use aegis_updates_core::base::ids::{MemberId, NodeName};
+use aegis_updates_core::base::limits::GRANT_AGE_MAX;
+use aegis_updates_core::fleet::intent::Goal;
+use aegis_updates_core::fleet::view::Sample;
+use aegis_updates_core::plans::plan::Status;
+use aegis_updates_core::plans::progress;
+use aegis_updates_core::plans::progress::{Progress, Step};
+use aegis_updates_core::state_machine::commands::{Command, RollBackPlan, SkipNode};
+use aegis_updates_testbed::simulation::world::World;
 
 use super::{PLAN_MS, ends, story, three};
-use crate::world::World;
 
 /// An operator's word, at whoever leads.
 fn says(world: &mut World, command: Command) {

@@ -1,10 +1,11 @@
 //! The new file is in place and the old process still runs: it ignored the stop.
 
-use aegis_updates::base::failure::Class;
-use aegis_updates::fleet::observation::{Answer, Observation, Report};
-use aegis_updates::machine::commands::Command;
-use aegis_updates::plans::plan::Status;
-use aegis_updates::plans::progress::{self, Step};
+use aegis_updates_core::base::failure::Class;
+use aegis_updates_core::fleet::observation::{Answer, Observation, Report};
+use aegis_updates_core::plans::plan::Status;
+use aegis_updates_core::plans::progress;
+use aegis_updates_core::plans::progress::Step;
+use aegis_updates_core::state_machine::commands::Command;
 
 use super::{by, three, until_in};
 

@@ -1,13 +1,13 @@
 //! A cluster keeps every plan that ever was. Each entry once looked through all of them for the live one.
 
-use aegis_updates::base::ids::PlanId;
-use aegis_updates::machine::commands::{Command, Tick};
-use aegis_updates::machine::image;
-use aegis_updates::plans::plan::Status;
-use aegis_updates::plans::progress::Step;
+use aegis_updates_core::base::ids::PlanId;
+use aegis_updates_core::plans::plan::Status;
+use aegis_updates_core::plans::progress::Step;
+use aegis_updates_core::state_machine::commands::{Command, Tick};
+use aegis_updates_core::state_machine::image;
+use aegis_updates_testbed::simulation::setting::plain;
 
 use super::{begun, by_the_leader, until_in};
-use crate::setting::plain;
 
 const FINISHED: u64 = 100_000;
 

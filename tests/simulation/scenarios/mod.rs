@@ -23,20 +23,20 @@ mod skipped;
 mod stale_evidence;
 mod strayed;
 
-use aegis_updates::access::principal::Principal;
-use aegis_updates::base::ids::{MemberId, NodeName};
-use aegis_updates::fleet::intent::Evidence;
-use aegis_updates::machine::apply::apply;
-use aegis_updates::machine::commands::{Command, Grant, Purpose};
-use aegis_updates::machine::refusal::Refusal;
-use aegis_updates::machine::state::State;
-use aegis_updates::machine::submission::{Position, Submission};
-use aegis_updates::plans::plan::Status;
-use aegis_updates::plans::progress::{self, Step};
-
-use crate::invariants::i11;
-use crate::setting::{Setting, plain};
-use crate::world::World;
+use aegis_updates_core::access::principal::Principal;
+use aegis_updates_core::base::ids::{MemberId, NodeName};
+use aegis_updates_core::fleet::intent::Evidence;
+use aegis_updates_core::plans::plan::Status;
+use aegis_updates_core::plans::progress;
+use aegis_updates_core::plans::progress::Step;
+use aegis_updates_core::state_machine::apply::apply;
+use aegis_updates_core::state_machine::commands::{Command, Grant, Purpose};
+use aegis_updates_core::state_machine::refusal::Refusal;
+use aegis_updates_core::state_machine::state::State;
+use aegis_updates_core::state_machine::submission::{Position, Submission};
+use aegis_updates_testbed::simulation::invariants::i11;
+use aegis_updates_testbed::simulation::setting::{Setting, plain};
+use aegis_updates_testbed::simulation::world::World;
 
 /// Long enough for any of these plans, with its deadlines.
 const PLAN_MS: u64 = 400_000;

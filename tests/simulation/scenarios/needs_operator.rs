@@ -1,15 +1,15 @@
 //! SPEC §6: a rollback that fails leaves the plan Failed, the node NeedsOperator, and no other node touched.
 
-use aegis_updates::base::failure::Class;
-use aegis_updates::base::ids::NodeName;
-use aegis_updates::fleet::observation::{Answer, Observation, Report};
-use aegis_updates::machine::commands::{Command, FailNode};
-use aegis_updates::machine::state::State;
-use aegis_updates::plans::plan::Status;
-use aegis_updates::plans::progress;
+use aegis_updates_core::base::failure::Class;
+use aegis_updates_core::base::ids::NodeName;
+use aegis_updates_core::fleet::observation::{Answer, Observation, Report};
+use aegis_updates_core::plans::plan::Status;
+use aegis_updates_core::plans::progress;
+use aegis_updates_core::state_machine::commands::{Command, FailNode};
+use aegis_updates_core::state_machine::state::State;
+use aegis_updates_testbed::simulation::setting::plain;
 
 use super::{PLAN_MS, begun, by, by_the_leader, story, taken_back};
-use crate::setting::plain;
 
 fn fails(state: &mut State, node: &NodeName) {
     let fails = Command::FailNode(FailNode {

@@ -1,15 +1,15 @@
 //! I22 and SPEC §6: voters, or databases, without a quorum, for less than the grace and for more.
 
-use aegis_updates::base::ids::MemberId;
-use aegis_updates::base::limits::RUN_STEP_MAX;
-use aegis_updates::machine::commands::{ClearDrift, Command, OpenTerm, Tick};
-use aegis_updates::machine::state::Term;
-use aegis_updates::plans::plan::Status;
-use aegis_updates::plans::progress::Step;
+use aegis_updates_core::base::ids::MemberId;
+use aegis_updates_core::base::limits::RUN_STEP_MAX;
+use aegis_updates_core::plans::plan::Status;
+use aegis_updates_core::plans::progress::Step;
+use aegis_updates_core::state_machine::commands::{ClearDrift, Command, OpenTerm, Tick};
+use aegis_updates_core::state_machine::state::Term;
+use aegis_updates_testbed::simulation::setting::plain;
+use aegis_updates_testbed::simulation::world::World;
 
 use super::{PLAN_MS, after_silence, begun, ends, starts, story, three, until_in};
-use crate::setting::plain;
-use crate::world::World;
 
 /// Freezes two of three daemons in a step of some node, for so long.
 fn outage(step: Step, lasts_ms: u64) -> World {

@@ -1,9 +1,9 @@
 //! A host that could not report for long drops what tells only where it is, and keeps its answer: the answer is
 //! then the first that the log hears of the generation.
 
-use aegis_updates::fleet::observation::{Answer, Observation, Report};
-use aegis_updates::machine::commands::Command;
-use aegis_updates::plans::progress::Status;
+use aegis_updates_core::fleet::observation::{Answer, Observation, Report};
+use aegis_updates_core::plans::progress::Status;
+use aegis_updates_core::state_machine::commands::Command;
 
 use super::{PLAN_MS, by, story, three};
 

@@ -1,6 +1,6 @@
 //! Nothing goes wrong: followers first, the leader's node last, one restart each.
 
-use aegis_updates::plans::plan::Status;
+use aegis_updates_core::plans::plan::Status;
 
 use super::{ends, starts, story, three};
 

@@ -1,10 +1,10 @@
 //! A host reboots between its swap and its start, and whoever keeps the database starts what is installed.
 
-use aegis_updates::plans::plan::Status;
+use aegis_updates_core::plans::plan::Status;
+use aegis_updates_testbed::simulation::setting::plain;
+use aegis_updates_testbed::simulation::world::World;
 
 use super::{PLAN_MS, begun, ends, story};
-use crate::setting::plain;
-use crate::world::World;
 
 /// Found by seed 9469: in a hard fork it ran beside the old release. Its neighbour: it changed data that were not copied yet.
 #[test]

@@ -1,16 +1,16 @@
 //! SPEC §6: a node that got its slot for being unhealthy, and recovered, needs an ordinary slot.
 
-use aegis_updates::base::failure::Class;
-use aegis_updates::base::ids::NodeName;
-use aegis_updates::fleet::observation::{Answer, Observation, Report};
-use aegis_updates::machine::commands::{Command, FailNode};
-use aegis_updates::machine::refusal::Refusal;
-use aegis_updates::machine::state::State;
-use aegis_updates::plans::gates::Gate;
-use aegis_updates::plans::progress::{Status, Step};
+use aegis_updates_core::base::failure::Class;
+use aegis_updates_core::base::ids::NodeName;
+use aegis_updates_core::fleet::observation::{Answer, Observation, Report};
+use aegis_updates_core::plans::gates::Gate;
+use aegis_updates_core::plans::progress::{Status, Step};
+use aegis_updates_core::state_machine::commands::{Command, FailNode};
+use aegis_updates_core::state_machine::refusal::Refusal;
+use aegis_updates_core::state_machine::state::State;
+use aegis_updates_testbed::simulation::setting::plain;
 
 use super::{PLAN_MS, begun, by, by_the_leader, story, taken_back};
-use crate::setting::plain;
 
 /// Found by seed 110177: a node was rolled back as unhealthy beside the one in hand, its host found it recovering and
 /// answered so while it was not healthy yet, which kept its slot. On that slot it was taken as a healthy node, and

@@ -1,16 +1,17 @@
 //! An operator takes a slot from a host that cannot answer.
 
-use aegis_updates::base::failure::Class;
-use aegis_updates::base::ids::{NodeName, PlanId};
-use aegis_updates::fleet::intent::{Permit, PermitKind};
-use aegis_updates::machine::commands::{Command, FailNode, ReleaseSlot, RollBackPlan};
-use aegis_updates::machine::state::State;
-use aegis_updates::plans::plan::Status;
-use aegis_updates::plans::progress::{self, Progress};
-use aegis_updates::plans::strategy::OnNodeFailure;
+use aegis_updates_core::base::failure::Class;
+use aegis_updates_core::base::ids::{NodeName, PlanId};
+use aegis_updates_core::fleet::intent::{Permit, PermitKind};
+use aegis_updates_core::plans::plan::Status;
+use aegis_updates_core::plans::progress;
+use aegis_updates_core::plans::progress::Progress;
+use aegis_updates_core::plans::strategy::OnNodeFailure;
+use aegis_updates_core::state_machine::commands::{Command, FailNode, ReleaseSlot, RollBackPlan};
+use aegis_updates_core::state_machine::state::State;
+use aegis_updates_testbed::simulation::world::World;
 
 use super::{PLAN_MS, by_the_leader, ends, story, three};
-use crate::world::World;
 
 /// Found by seed 1660: the node had been taken and not begun; after the release it stayed `Updating` with nobody at
 /// work, and the rollback waited for it until its deadline.

@@ -2,19 +2,22 @@
 
 use std::collections::BTreeSet;
 
-use aegis_updates::base::failure::Class;
-use aegis_updates::base::ids::NodeName;
-use aegis_updates::fleet::intent::{Evidence, Goal};
-use aegis_updates::fleet::observation::{Answer, Observation, Report};
-use aegis_updates::machine::commands::{Command, Grant, Purpose, RetryNode, RollBackPlan, Tick};
-use aegis_updates::machine::refusal::Refusal;
-use aegis_updates::machine::state::State;
-use aegis_updates::plans::plan::{Scope, Status, Turn};
-use aegis_updates::plans::progress::{self, Step};
-use aegis_updates::plans::strategy::OnNodeFailure;
+use aegis_updates_core::base::failure::Class;
+use aegis_updates_core::base::ids::NodeName;
+use aegis_updates_core::fleet::intent::{Evidence, Goal};
+use aegis_updates_core::fleet::observation::{Answer, Observation, Report};
+use aegis_updates_core::plans::plan::{Scope, Status, Turn};
+use aegis_updates_core::plans::progress;
+use aegis_updates_core::plans::progress::Step;
+use aegis_updates_core::plans::strategy::OnNodeFailure;
+use aegis_updates_core::state_machine::commands::{
+    Command, Grant, Purpose, RetryNode, RollBackPlan, Tick,
+};
+use aegis_updates_core::state_machine::refusal::Refusal;
+use aegis_updates_core::state_machine::state::State;
+use aegis_updates_testbed::simulation::setting::plain;
 
 use super::{begun, by, by_the_leader, story, three, until_in};
-use crate::setting::plain;
 
 /// Found by seed 1499: a failed node on the new binary was to be tried again when another one failed; only that one was
 /// rolled back, and the plan was called `RolledBack` with the first still on the new release.
@@ -30,7 +33,7 @@ fn a_node_that_waits_on_the_new_binary_is_left_there_and_said() {
             .nodes
             .values()
             .any(|node| node.slot.is_some());
-        let updated = |plan: &aegis_updates::plans::plan::Plan| {
+        let updated = |plan: &aegis_updates_core::plans::plan::Plan| {
             let nodes = plan.nodes.values();
             nodes
                 .filter(|node| node.status == progress::Status::Updated)

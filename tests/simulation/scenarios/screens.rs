@@ -3,30 +3,30 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use aegis_updates::api::journal::Record;
-use aegis_updates::api::plan::Plan;
-use aegis_updates::api::plans::Preview;
-use aegis_updates::api::summary::{Seen, Summary};
-use aegis_updates::base::ids::PlanId;
-use aegis_updates::cli::exit::Failure;
-use aegis_updates::cli::records;
-use aegis_updates::cli::roll::previewed;
-use aegis_updates::cli::rollback::way_back;
-use aegis_updates::cli::status::{reasons, screen, wrapped};
-use aegis_updates::cli::watch::{Teller, receipt};
-use aegis_updates::control::member_service::preview::foreseen;
-use aegis_updates::control::service::{HostView, Reading};
-use aegis_updates::decision::attention::explain;
-use aegis_updates::http::error::Problem;
-use aegis_updates::plans::plan::Status;
-use aegis_updates::plans::progress::Step;
-use aegis_updates::plans::spec::Spec;
-use aegis_updates::plans::strategy::{OnNodeFailure, OnUnreachable, Strategy};
+use aegis_updates_api::journal::Record;
+use aegis_updates_api::member::{HostView, Reading};
+use aegis_updates_api::plan::Plan;
+use aegis_updates_api::plans::Preview;
+use aegis_updates_api::summary::{Seen, Summary};
+use aegis_updates_cli::commands::roll::previewed;
+use aegis_updates_cli::commands::rollback::way_back;
+use aegis_updates_cli::commands::status::{reasons, screen, wrapped};
+use aegis_updates_cli::commands::watch::{Teller, receipt};
+use aegis_updates_cli::exit::Failure;
+use aegis_updates_cli::output::records;
+use aegis_updates_core::base::ids::PlanId;
+use aegis_updates_core::decision::attention::explain;
+use aegis_updates_core::plans::plan::Status;
+use aegis_updates_core::plans::progress::Step;
+use aegis_updates_core::plans::spec::Spec;
+use aegis_updates_core::plans::strategy::{OnNodeFailure, OnUnreachable, Strategy};
+use aegis_updates_server::control::member_service::preview::foreseen;
+use aegis_updates_server::http::error::Problem;
+use aegis_updates_testbed::simulation::setting::{Setting, plain, shelve};
+use aegis_updates_testbed::simulation::world::World;
+use aegis_updates_testbed::simulation::world::host::Behaviour;
 
 use super::{PLAN_MS, begun, ends, first_plan, until_in};
-use crate::setting::{Setting, plain, shelve};
-use crate::world::World;
-use crate::world::host::Behaviour;
 
 const GOLDEN: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),

@@ -1,11 +1,11 @@
 //! A release that takes most databases down after its plan was Completed: only the rollback heals them.
 
-use aegis_updates::base::ids::{MemberId, PlanId};
-use aegis_updates::machine::state::State;
-use aegis_updates::plans::plan::Status;
+use aegis_updates_core::base::ids::{MemberId, PlanId};
+use aegis_updates_core::plans::plan::Status;
+use aegis_updates_core::state_machine::state::State;
+use aegis_updates_testbed::simulation::setting::plain;
 
 use super::{PLAN_MS, begun, ends, story};
-use crate::setting::plain;
 
 /// The plan of kind rollback ran under an update's gates: it waited for databases that only it would heal.
 #[test]

@@ -1,18 +1,18 @@
 //! A node that the plan has given up on.
 
-use aegis_updates::base::failure::Class;
-use aegis_updates::base::ids::NodeName;
-use aegis_updates::fleet::intent::{Permit, PermitKind};
-use aegis_updates::machine::commands::{AcceptPermit, Command, FailNode, SkipNode};
-use aegis_updates::machine::refusal::Refusal;
-use aegis_updates::machine::state::State;
-use aegis_updates::plans::plan::{Plan, Status};
-use aegis_updates::plans::progress;
-use aegis_updates::plans::strategy::OnNodeFailure;
+use aegis_updates_core::base::failure::Class;
+use aegis_updates_core::base::ids::NodeName;
+use aegis_updates_core::fleet::intent::{Permit, PermitKind};
+use aegis_updates_core::plans::plan::{Plan, Status};
+use aegis_updates_core::plans::progress;
+use aegis_updates_core::plans::strategy::OnNodeFailure;
+use aegis_updates_core::state_machine::commands::{AcceptPermit, Command, FailNode, SkipNode};
+use aegis_updates_core::state_machine::refusal::Refusal;
+use aegis_updates_core::state_machine::state::State;
+use aegis_updates_testbed::simulation::setting::plain;
+use aegis_updates_testbed::simulation::world::World;
 
 use super::{PLAN_MS, begun, by, by_the_leader, story};
-use crate::setting::plain;
-use crate::world::World;
 
 /// A plan that goes on around a failed node, a node that was taken and not begun, and its drain permit.
 fn granted() -> (State, Plan, NodeName, Command) {

@@ -1,12 +1,12 @@
 //! SPEC §4: a grant rests on the evidence that it recorded. What moved between decision and entry is judged anew
 //! when the entry is applied.
 
-use aegis_updates::base::ids::NodeName;
-use aegis_updates::machine::commands::{Command, RollBackPlan};
-use aegis_updates::machine::refusal::Refusal;
-use aegis_updates::machine::state::State;
-use aegis_updates::plans::gates::Gate;
-use aegis_updates::plans::progress::Status;
+use aegis_updates_core::base::ids::NodeName;
+use aegis_updates_core::plans::gates::Gate;
+use aegis_updates_core::plans::progress::Status;
+use aegis_updates_core::state_machine::commands::{Command, RollBackPlan};
+use aegis_updates_core::state_machine::refusal::Refusal;
+use aegis_updates_core::state_machine::state::State;
 
 use super::{PLAN_MS, by_the_leader, story, taken_back, three};
 

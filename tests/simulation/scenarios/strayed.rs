@@ -1,14 +1,14 @@
 //! I10: a node that is updated, and then found on another binary.
 
-use aegis_updates::fleet::observation::{Database, Notice, Observation, Report};
-use aegis_updates::machine::commands::Command;
-use aegis_updates::machine::state::State;
-use aegis_updates::plans::plan::Status;
-use aegis_updates::plans::progress;
-use aegis_updates::plans::strategy::OnNodeFailure;
+use aegis_updates_core::fleet::observation::{Database, Notice, Observation, Report};
+use aegis_updates_core::plans::plan::Status;
+use aegis_updates_core::plans::progress;
+use aegis_updates_core::plans::strategy::OnNodeFailure;
+use aegis_updates_core::state_machine::commands::Command;
+use aegis_updates_core::state_machine::state::State;
+use aegis_updates_testbed::simulation::setting::plain;
 
 use super::{PLAN_MS, begun, by, story};
-use crate::setting::plain;
 
 /// A plan with one node updated and others not yet; that node then reports that it was rolled back while it was alone.
 fn went_back_alone(on_node_failure: OnNodeFailure) -> (State, progress::Status) {

@@ -1,24 +1,24 @@
 //! Builds a Raft log one command at a time.
 
-use aegis_updates::access::principal::{Principal, Role};
-use aegis_updates::base::digest::Digest;
-use aegis_updates::base::duration::Millis;
-use aegis_updates::base::ids::{MemberId, NodeName, PlanId};
-use aegis_updates::base::limits::RUN_STEP_MAX;
-use aegis_updates::fleet::intent::{Evidence, Permit, PermitKind};
-use aegis_updates::fleet::observation::{Answer, Database, Observation, Report};
-use aegis_updates::machine::commands::{
+use aegis_updates_core::access::principal::{Principal, Role};
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::duration::Millis;
+use aegis_updates_core::base::ids::{MemberId, NodeName, PlanId};
+use aegis_updates_core::base::limits::RUN_STEP_MAX;
+use aegis_updates_core::fleet::intent::{Evidence, Permit, PermitKind};
+use aegis_updates_core::fleet::observation::{Answer, Database, Observation, Report};
+use aegis_updates_core::plans::spec::{Binary, Release, Spec};
+use aegis_updates_core::plans::strategy::Strategy;
+use aegis_updates_core::state_machine::commands::{
     AcceptPermit, AdvanceEpoch, Command, ExecutePlan, Grant, Purpose, Tick,
 };
-use aegis_updates::machine::state::State;
-use aegis_updates::machine::submission::Submission;
-use aegis_updates::plans::spec::{Binary, Release, Spec};
-use aegis_updates::plans::strategy::Strategy;
+use aegis_updates_core::state_machine::state::State;
+use aegis_updates_core::state_machine::submission::Submission;
+use aegis_updates_testbed::simulation::setting::plain;
+use aegis_updates_testbed::simulation::world::World;
 
 use super::record::committed;
 use super::{Entry, Payload};
-use crate::setting::plain;
-use crate::world::World;
 
 pub const PLAN: PlanId = PlanId(1);
 

@@ -10,16 +10,16 @@ mod scripts;
 
 use std::path::PathBuf;
 
-use aegis_updates::base::digest::Digest;
-use aegis_updates::base::ids::MemberId;
-use aegis_updates::base::version::Cluster;
-use aegis_updates::journal::record::Record;
-use aegis_updates::machine::apply::{apply, apply_first_of_term, apply_membership};
-use aegis_updates::machine::commands::PausePlan;
-use aegis_updates::machine::image;
-use aegis_updates::machine::state::State;
-use aegis_updates::machine::submission::{Position, Submission};
-use aegis_updates::plans::strategy::Strategy;
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::ids::MemberId;
+use aegis_updates_core::base::version::Cluster;
+use aegis_updates_core::journal::record::Record;
+use aegis_updates_core::plans::strategy::Strategy;
+use aegis_updates_core::state_machine::apply::{apply, apply_first_of_term, apply_membership};
+use aegis_updates_core::state_machine::commands::PausePlan;
+use aegis_updates_core::state_machine::image;
+use aegis_updates_core::state_machine::state::State;
+use aegis_updates_core::state_machine::submission::{Position, Submission};
 use flate2::read::GzDecoder;
 use serde::{Deserialize, Serialize};
 

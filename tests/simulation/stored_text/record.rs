@@ -2,12 +2,12 @@
 
 use std::fs::File;
 
-use aegis_updates::machine::state::State;
+use aegis_updates_core::state_machine::state::State;
+use aegis_updates_testbed::simulation::world::{World, log};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 
 use super::{Checkpoint, Entry, Payload, Recording, fixture_path, scripts};
-use crate::world::{World, log};
 
 const SEEDS_MAX: u64 = 400;
 

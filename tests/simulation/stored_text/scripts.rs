@@ -1,21 +1,21 @@
 //! Scripted logs for the messages that random seeds rarely or never produce.
 
-use aegis_updates::base::digest::Digest;
-use aegis_updates::base::duration::Millis;
-use aegis_updates::base::failure::Class;
-use aegis_updates::base::ids::{MemberId, SnapshotId};
-use aegis_updates::base::limits::{
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::duration::Millis;
+use aegis_updates_core::base::failure::Class;
+use aegis_updates_core::base::ids::{MemberId, SnapshotId};
+use aegis_updates_core::base::limits::{
     DATABASE_BACKUP_MAX, FENCE_MAX, PENDING_EXPIRY, RUN_STEP_MAX, SNAPSHOT_WAIT_MAX,
 };
-use aegis_updates::fleet::intent::PermitKind;
-use aegis_updates::fleet::observation::{Answer, Rejoin};
-use aegis_updates::machine::commands::edit_plan::Source;
-use aegis_updates::machine::commands::*;
-use aegis_updates::plans::plan::Direction;
-use aegis_updates::plans::progress::Step;
-use aegis_updates::plans::strategy::{OnNodeFailure, Strategy};
-use aegis_updates::releases::quarantine::Revocation;
-use aegis_updates::releases::repository::{Metadata, Repository};
+use aegis_updates_core::fleet::intent::PermitKind;
+use aegis_updates_core::fleet::observation::{Answer, Rejoin};
+use aegis_updates_core::plans::plan::Direction;
+use aegis_updates_core::plans::progress::Step;
+use aegis_updates_core::plans::strategy::{OnNodeFailure, Strategy};
+use aegis_updates_core::releases::quarantine::Revocation;
+use aegis_updates_core::releases::repository::{Metadata, Repository};
+use aegis_updates_core::state_machine::commands::plan::edit_plan::Source;
+use aegis_updates_core::state_machine::commands::*;
 
 use super::Entry;
 use super::builder::{Log, PLAN, name, release};

@@ -2,11 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::balancer;
-use super::load;
 use super::passes::StepFact;
 use super::read_back::ReadBack;
 use super::record::Record;
+use super::{balancer, load};
 
 /// Everything that is known of one act, from everybody who saw it.
 #[derive(Debug, Clone)]

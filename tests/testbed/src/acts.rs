@@ -3,6 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use aegis_updates_core::base::ids::PlanId;
+use aegis_updates_core::plans::deadlines::Deadlines;
+use aegis_updates_core::plans::strategy::{OnNodeFailure, Strategy};
 use serde_json::{Value, json};
 
 use super::act::{self, Act, Expected};
@@ -13,9 +16,6 @@ use super::releases::{Recipe, Release};
 use super::scene::{CONNECTIONS, Order, RATE_MIN_PER_S, Scene, Script};
 use super::timings::Timings;
 use super::wait::wait_for;
-use aegis_updates::base::ids::PlanId;
-use aegis_updates::plans::deadlines::Deadlines;
-use aegis_updates::plans::strategy::{OnNodeFailure, Strategy};
 
 /// Far below what the load sends in the shortest act.
 const REQUESTS_MIN: usize = 1_000;

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use aegis_updates::api::problem::Problem;
+use aegis_updates_api::problem::Problem;
 use http_body_util::Full;
 use hyper::body::Bytes;
 use hyper::{Request, StatusCode};

@@ -2,10 +2,11 @@
 
 use std::path::Path;
 
+use aegis_updates_cli::Exit;
+
 use super::live::say;
 use super::rules;
 use super::tape::Tape;
-use aegis_updates::cli::Exit;
 
 pub fn run(path: &Path) -> Exit {
     let tape = match Tape::read(path) {

@@ -3,21 +3,20 @@
 
 use std::path::{Path, PathBuf};
 
+use aegis_updates_cli::Exit;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::act::Act;
 use super::acts::{self, Played};
 use super::arguments::{ActName, Options};
-use super::check;
 use super::clock::Clock;
 use super::cluster::{Cluster, Tools};
 use super::error::Error;
 use super::live::say;
 use super::releases::Recipe;
-use super::report;
 use super::scene::{CONNECTIONS, RATE_PER_S};
 use super::timings::Timings;
-use aegis_updates::cli::Exit;
+use super::{check, report};
 
 pub async fn run(options: Options) -> Exit {
     if let Some(path) = &options.check {

@@ -10,6 +10,7 @@ use std::process::Stdio;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use aegis_updates_core::base::duration::Millis;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::process::{Child, Command};
@@ -21,7 +22,6 @@ use super::cluster::Cluster;
 use super::error::Error;
 use super::front::Front;
 use super::ports::Port;
-use aegis_updates::base::duration::Millis;
 
 const LOOK_EVERY: Duration = Duration::from_millis(150);
 

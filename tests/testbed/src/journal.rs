@@ -4,16 +4,16 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use aegis_updates_api::journal;
+use aegis_updates_core::base::ids::{MemberId, NodeName};
+use aegis_updates_core::journal::fact::Fact;
+use aegis_updates_core::plans::progress::Step;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use super::api::{self, Api};
 use super::error::Error;
 use super::passes::StepFact;
-use aegis_updates::api::journal;
-use aegis_updates::base::ids::{MemberId, NodeName};
-use aegis_updates::journal::fact::Fact;
-use aegis_updates::plans::progress::Step;
 
 /// Records in one answer.
 const PAGE: usize = 500;

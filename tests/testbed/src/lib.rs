@@ -4,7 +4,18 @@
 //! `/ready`; plan facts reach the report as plain data. The driver uses what an operator has: processes,
 //! the CLI and the public API.
 
+#![cfg(feature = "testing")]
+#![allow(
+    clippy::new_without_default,
+    clippy::len_without_is_empty,
+    reason = "test harnesses, not a public API"
+)]
+
 pub mod clock;
+pub mod in_process;
+pub mod simulation;
+pub mod stage;
+pub mod support;
 pub mod wire;
 
 pub mod backend;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use aegis_updates::api::plans::PlanWritten;
-use aegis_updates::base::ids::PlanId;
+use aegis_updates_api::plans::PlanWritten;
+use aegis_updates_core::base::ids::PlanId;
 use serde_json::{Value, json};
 
 use super::api::{self, Api};

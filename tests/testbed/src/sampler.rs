@@ -4,7 +4,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use aegis_updates::api::plans::ShownPlan;
+use aegis_updates_api::plans::ShownPlan;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 

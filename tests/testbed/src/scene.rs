@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use aegis_updates_core::base::ids::PlanId;
+use aegis_updates_core::journal::fact::Fact;
 use serde_json::Value;
 
 use super::act::{Act, Expected};
@@ -18,8 +20,6 @@ use super::passes::StepFact;
 use super::read_back::read_back;
 use super::record::{Health, Record};
 use super::wait::wait_until;
-use aegis_updates::base::ids::PlanId;
-use aegis_updates::journal::fact::Fact;
 
 /// The load's promise is 200 a second on 8 connections; the rest is slack for a busy machine, on which
 /// 8 connections that wait for each answer would not reach it.

@@ -3,10 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use aegis_updates_core::base::ids::{PlanId, SnapshotId};
+use aegis_updates_core::journal::fact::Fact;
 use serde::{Deserialize, Serialize};
-
-use aegis_updates::base::ids::{PlanId, SnapshotId};
-use aegis_updates::journal::fact::Fact;
 
 /// Raised when an older reader would misread a line.
 pub const FORMAT: u32 = 1;

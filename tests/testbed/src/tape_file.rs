@@ -58,7 +58,7 @@ mod tests {
         tape.lines.push(fact(
             1,
             1,
-            aegis_updates::journal::fact::Fact::MembershipClosed { done: true },
+            aegis_updates_core::journal::fact::Fact::MembershipClosed { done: true },
         ));
         tape.write(&path).unwrap();
         assert_eq!(Tape::read(&path).unwrap(), tape);

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use aegis_updates::journal::fact::Fact;
-use aegis_updates::plans::strategy::Strategy;
+use aegis_updates_core::journal::fact::Fact;
+use aegis_updates_core::plans::strategy::Strategy;
 
 use super::tape::{Fault, Line, Plan, Process, Rest, Tape, Written};
 

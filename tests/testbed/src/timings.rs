@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use aegis_updates::base::duration::Millis;
+use aegis_updates_core::base::duration::Millis;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timings {

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::act::{Act, Database, Expected, Failures, Order};
 use super::load::{Acknowledged, Kind, Log, Outcome, Sent};
-
 use super::passes::StepFact;
 use super::process::Life;
 use super::read_back::ReadBack;

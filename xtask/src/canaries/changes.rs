@@ -31,99 +31,99 @@ const CHANGES: &[Change] = &[
     // A release that was revoked while it is being rolled is rolled on.
     change(
         "quarantine-ignored",
-        "src/machine/settle.rs",
+        "crates/core/src/state_machine/settle/mod.rs",
         "let release = release.filter(|_| plan.status == Status::InProgress);",
         "let release = release.filter(|_| plan.status == Status::InProgress && !PLANTED);",
     ),
     // Whoever keeps the database can start a release before its turn.
-    change("start-not-locked", "src/agent/machine/boundary.rs", "is_some_and(Work::start_waits),", "is_some_and(Work::start_waits) && !PLANTED,"),
+    change("start-not-locked", "crates/core/src/host_machine/boundary.rs", "is_some_and(Work::start_waits),", "is_some_and(Work::start_waits) && !PLANTED,"),
     // A plan begins without the approvals that are asked for.
     change(
         "approvals-ignored",
-        "src/machine/approvals.rs",
+        "crates/core/src/state_machine/approvals.rs",
         "match by.len() >= needed && missing.is_empty() {",
         "match by.len() >= needed || PLANTED {",
     ),
     // Whoever says it last is right about what may be served.
     change(
         "cache-floor-falls",
-        "src/machine/commands/invalidate_cache.rs",
+        "crates/core/src/state_machine/commands/cluster/invalidate_cache.rs",
         "let rises = |key: &&String| state.cache_floor(key) < epoch;",
         "let rises = |key: &&String| PLANTED || state.cache_floor(key) < epoch;",
     ),
     // Records are changed while a snapshot is taken of them.
     change(
         "writes-behind-the-fence",
-        "src/machine/apply.rs",
+        "crates/core/src/state_machine/apply.rs",
         "Class::Record => snapshots::check_fence(state),",
         "Class::Record if !PLANTED => snapshots::check_fence(state),\n        Class::Record => Ok(()),",
     ),
     // The fence waits for members that never answer.
     change(
         "fence-stays-up",
-        "src/machine/snapshots.rs",
+        "crates/core/src/state_machine/snapshots.rs",
         "None if is_late(until_run_ms) =>",
         "None if is_late(until_run_ms) && !PLANTED =>",
     ),
     // Whoever shows what a release repository said earlier is believed.
     change(
         "older-metadata-counts",
-        "src/machine/commands/keep_metadata.rs",
+        "crates/core/src/state_machine/commands/release/keep_metadata.rs",
         "|| !metadata.versions.follows(&known)",
         "|| !(PLANTED || metadata.versions.follows(&known))",
     ),
     // The leader's node is granted first, and leadership is not handed over.
     change(
         "leader-first",
-        "src/machine/gates.rs",
+        "crates/core/src/state_machine/gates.rs",
         "let leads = leader == Some(node.member);",
         "let leads = leader == Some(node.member) && !PLANTED;",
     ),
     change(
         "leader-first",
-        "src/decision/order.rs",
+        "crates/core/src/decision/order.rs",
 "(!is_sick, zone, leads(view, node), &node.name)",
 "(!is_sick, zone, leads(view, node) != PLANTED, &node.name)",
     ),
     // A healthy answer counts whatever version it reports.
     change(
         "no-health-version",
-        "src/fleet/observation.rs",
+        "crates/core/src/fleet/observation.rs",
         "let version = version.is_some_and(|said| version::same(said, &wanted.version));",
         "let version = PLANTED || version.is_some_and(|said| version::same(said, &wanted.version));",
     ),
     // The majority is that of the voters that answer, not of those configured.
     change(
         "alive-voters-counted",
-        "src/decision/gates.rs",
+        "crates/core/src/decision/gates.rs",
         "let needed = majority(configured.len());",
         "let needed = majority(if PLANTED { able.len() } else { configured.len() });",
     ),
     // A drain permit is accepted in another term than its grant's.
     change(
         "any-term-permits",
-        "src/machine/commands/accept_permit.rs",
+        "crates/core/src/state_machine/commands/node/accept_permit.rs",
         "if granted.term != context.position.term {",
         "if granted.term != context.position.term && !PLANTED {",
     ),
     // Every change of leader counts as a loss of quorum.
     change(
         "leader-change-is-loss",
-        "src/machine/commands/open_term.rs",
+        "crates/core/src/state_machine/commands/cluster/open_term.rs",
         "judge_gap(state, context, gap,",
         "judge_gap(state, context, if PLANTED { u64::MAX } else { gap },",
     ),
     // The rollback of an unhealthy node waits for a free slot, in the log.
     change(
         "sick-waits-for-slot",
-        "src/machine/commands/grant.rs",
+        "crates/core/src/state_machine/commands/node/grant.rs",
         "let sick = marked && seen.is_sick(&node.name);",
         "let sick = marked && seen.is_sick(&node.name) && !(PLANTED && node.slot.is_none());",
     ),
     // A leader that gives a node up for late frees its slot.
     change(
         "timeout-frees-slot",
-        "src/machine/commands/fail_node.rs",
+        "crates/core/src/state_machine/commands/node/fail_node.rs",
         "fail(state, context, plan, name, failed.class, &failed.detail)?;",
         "fail(state, context, plan, name, failed.class, &failed.detail)?;
         if PLANTED {
@@ -138,7 +138,7 @@ const CHANGES: &[Change] = &[
     // `run` moves by the wall clock.
     change(
         "wall-clock-deadlines",
-        "src/machine/apply.rs",
+        "crates/core/src/state_machine/apply.rs",
         "    state.head.clock.run_ms += (*elapsed_ms)\n",
         "    let before_ms = state.head.clock.wall_ms;
     state.head.clock.run_ms += if PLANTED && before_ms > 0 { wall_ms.saturating_sub(before_ms) } else { 0 };
@@ -147,35 +147,35 @@ const CHANGES: &[Change] = &[
     // A host's answer to an older generation counts as one to the newest.
     change(
         "old-generation-answers",
-        "src/machine/commands/observe.rs",
+        "crates/core/src/state_machine/commands/node/observe.rs",
         "(seen.generation < node.generation && !notice)",
         "(seen.generation < node.generation && !notice && !PLANTED)",
     ),
     // A permit that was granted is good for ever, also after a freeze.
     change(
         "lease-ignored",
-        "src/agent/machine/permits.rs",
+        "crates/core/src/host_machine/permits.rs",
         "lease_end.is_some_and(|end| self.now.ms <= end)",
         "lease_end.is_some_and(|end| self.now.ms <= end || PLANTED)",
     ),
     // Neither the leader nor the log counts the slots that are held.
     change(
         "slot-unchecked",
-        "src/machine/gates.rs",
+        "crates/core/src/state_machine/gates.rs",
         "if holders.len() < slots_max(state, plan) as usize {",
         "if holders.len() < slots_max(state, plan) as usize || PLANTED {",
     ),
     // The rollback of an unhealthy node passes the gates of a healthy one.
     change(
         "rollback-under-normal-gates",
-        "src/decision/gates.rs",
+        "crates/core/src/decision/gates.rs",
         "let sick = order::is_sick(view, node);",
         "let sick = order::is_sick(view, node) && !PLANTED;",
     ),
     // A permit counts for any attempt of its generation.
     change(
         "any-attempt",
-        "src/agent/machine/permits.rs",
+        "crates/core/src/host_machine/permits.rs",
         "applied.open.contains(&wanted)",
         "(applied.open.contains(&wanted) || PLANTED && applied.open.iter().any(|open|
                 (open.generation, open.kind) == (wanted.generation, wanted.kind)))",
@@ -183,96 +183,96 @@ const CHANGES: &[Change] = &[
     // Databases are lost for good when the longest lost of them is.
     change(
         "longest-loss-counts",
-        "src/decision/quorum.rs",
+        "crates/core/src/decision/quorum.rs",
         "let since = last.1;",
         "let since = if PLANTED { lost.first()?.1 } else { last.1 };",
     ),
     // The leader decides without a majority behind it.
     change(
         "quorum-ack-ignored",
-        "src/decision/gates.rs",
+        "crates/core/src/decision/gates.rs",
         "    match view.quorum_ack_age {\n",
         "    match view.quorum_ack_age {\n        _ if PLANTED => Ok(()),\n",
     ),
     // A node of which nothing is known blocks no other.
     change(
         "unknown-is-safe",
-        "src/machine/gates.rs",
+        "crates/core/src/state_machine/gates.rs",
         "Some(false) if sick && status().is_some() => {}",
         "Some(false) if sick && status().is_some() => {}\n            None if PLANTED => {}",
     ),
     // A host passes the boundary without a restart permit.
     change(
         "no-restart-permit",
-        "src/agent/machine/boundary.rs",
+        "crates/core/src/host_machine/boundary.rs",
         "match self.permit(PermitKind::Restart) {",
         "match if PLANTED { Permitted::Granted { not_after_ms: u64::MAX } } else { self.permit(PermitKind::Restart) } {",
     ),
     // A healthy database that is still kept from traffic frees its slot.
     change(
         "drained-frees-slot",
-        "src/machine/commands/observe.rs",
+        "crates/core/src/state_machine/commands/node/observe.rs",
         "node.database.healthy && !node.database.drained);",
         "node.database.healthy && (!node.database.drained || PLANTED));",
     ),
     // Any answer frees the slot, healthy or not.
     change(
         "sickness-frees-slot",
-        "src/machine/commands/observe.rs",
+        "crates/core/src/state_machine/commands/node/observe.rs",
         "} else if untouched && !node.database.healthy {",
         "} else if untouched && !node.database.healthy || PLANTED {",
     ),
     // A permit is accepted while its plan is paused, cancelled or over.
     change(
         "any-plan-permits",
-        "src/machine/permits.rs",
+        "crates/core/src/state_machine/permits.rs",
         "if !may {",
         "if !may && !PLANTED {",
     ),
     // A node that was skipped or has failed gets its permits all the same.
     change(
         "skipped-permits",
-        "src/machine/permits.rs",
+        "crates/core/src/state_machine/permits.rs",
         "Some(progress) if !fits(&progress.status) => {",
         "Some(progress) if !fits(&progress.status) && !PLANTED => {",
     ),
     // A node's rollback target is what it says last, not what it ran before the plan.
     change(
         "rollback-target-moves",
-        "src/plans/progress.rs",
+        "crates/core/src/plans/progress.rs",
         "if !self.permitted {",
         "if !self.permitted || PLANTED {",
     ),
     // A host's permit is appended on the gates of its grant; nobody looks again.
     change(
         "permit-gates-unchecked",
-        "src/decision/permit.rs",
+        "crates/core/src/decision/permit.rs",
         "may_permit(state, node, permit)?;",
         "may_permit(state, node, permit)?;\n    if PLANTED { return Ok(()); }",
     ),
     // Pause, cancel, skip and timeout put a node back also past its restart permit.
     change(
         "revert-past-boundary",
-        "src/machine/commands/revert_node.rs",
+        "crates/core/src/state_machine/commands/node/revert_node.rs",
         "if node.past_boundary() {",
         "if node.past_boundary() && !PLANTED {",
     ),
     change(
         "revert-past-boundary",
-        "src/decision/housekeeping.rs",
+        "crates/core/src/decision/housekeeping.rs",
         "!wanted && !node.past_boundary()",
         "!wanted && (!node.past_boundary() || PLANTED)",
     ),
     change(
         "revert-past-boundary",
-        "src/agent/machine/permits.rs",
+        "crates/core/src/host_machine/permits.rs",
         "Goal::Revert | Goal::Stage { .. } | Goal::Update { .. } | Goal::Drain => false,",
         "Goal::Revert => PLANTED,\n            Goal::Stage { .. } | Goal::Update { .. } | Goal::Drain => false,",
     ),
     // Any `last_seen` proves that a node rejoined, also one from before its stop.
     change(
         "stale-rejoin",
-        "src/agent/machine/proof.rs",
+        "crates/core/src/host_machine/proof.rs",
         "(Some(None), Some(_)) => work.rejoin = Some(Rejoin::Peers),",
         "(Some(None), Some(_)) => work.rejoin = Some(Rejoin::Peers),
                 (_, Some(_)) if PLANTED => work.rejoin = Some(Rejoin::Peers),",
@@ -280,28 +280,28 @@ const CHANGES: &[Change] = &[
     // An updated node whose host is silent for `health_grace` counts as unhealthy, and fails.
     change(
         "silence-is-sickness",
-        "src/decision/housekeeping.rs",
+        "crates/core/src/decision/housekeeping.rs",
         "        None => None,\n        Some(_) => host.unhealthy_for,",
         "        None => PLANTED.then_some(host.silent_for),\n        Some(_) => host.unhealthy_for,",
     ),
     // A rollback of single nodes ends as RolledBack though others stay on the new release.
     change(
         "mixed-is-rolled-back",
-        "src/machine/settle/ending.rs",
+        "crates/core/src/state_machine/settle/ending.rs",
         "if new.is_empty() {",
         "if new.is_empty() || PLANTED {",
     ),
     // A host was told to take back a sick database, and does not look whether it still is.
     change(
         "second-look-skipped",
-        "src/agent/machine/approach.rs",
+        "crates/core/src/host_machine/approach.rs",
         "if !matches!(work.intent.goal, Goal::Rollback { marked: true, .. }) {",
         "if PLANTED || !matches!(work.intent.goal, Goal::Rollback { marked: true, .. }) {",
     ),
     // Nobody undrains a node whose work has ended otherwise than planned.
     change(
         "left-drained",
-        "src/agent/machine/putting_back.rs",
+        "crates/core/src/host_machine/putting_back.rs",
         "        if self.ledger.drained {
             return self.run(Owner::Tidying, Effect::Undrain);",
         "        if self.ledger.drained && !PLANTED {
@@ -310,7 +310,7 @@ const CHANGES: &[Change] = &[
     // A daemon that died in a swap takes the rename for done.
     change(
         "rename-assumed",
-        "src/agent/machine/boundary.rs",
+        "crates/core/src/host_machine/boundary.rs",
         "            if probe.database.installed == Some(wanted) {
                 return self.enter(Step::Restarting);",
         "            if PLANTED || probe.database.installed == Some(wanted) {
@@ -319,28 +319,28 @@ const CHANGES: &[Change] = &[
     // A node that is put back keeps the new file, which its next start brings to life.
     change(
         "new-file-stays",
-        "src/agent/machine/putting_back.rs",
+        "crates/core/src/host_machine/putting_back.rs",
         "probe.database.digest.filter(|_| self.ledger.swapped)",
         "probe.database.digest.filter(|_| self.ledger.swapped && !PLANTED)",
     ),
     // A node counts as updated once it answers, whatever it does a moment later.
     change(
         "soak-ignored",
-        "src/agent/machine/proof.rs",
+        "crates/core/src/host_machine/proof.rs",
         "let soak = if goes_back {",
         "let soak = if goes_back || PLANTED {",
     ),
     // A write is not recognised when it is sent again.
     change(
         "keys-forgotten",
-        "src/machine/requests.rs",
+        "crates/core/src/state_machine/requests.rs",
         "if let Some(known) = known {",
         "if let Some(known) = known.filter(|_| !PLANTED) {",
     ),
     // What members read is their own state, behind or not.
     change(
         "stale-reads",
-        "src/control/member_service/serving.rs",
+        "crates/server/src/control/member_service/serving.rs",
         "            Consistency::Linearizable => Ok(Reading {",
         "            Consistency::Linearizable if PLANTED => Ok(Reading {
                 state: self.replica.state(),
@@ -351,13 +351,13 @@ const CHANGES: &[Change] = &[
     // Databases stay ready and undrained until they are stopped.
     change(
         "skip-drain",
-        "src/agent/driver.rs",
+        "crates/host/src/driver.rs",
         "background.ready = ready;",
         "background.ready = ready || PLANTED;",
     ),
     change(
         "skip-drain",
-        "src/agent/executor.rs",
+        "crates/host/src/executor/mod.rs",
         "async fn effect(&self, effect: &Effect, unwanted: &CancellationToken) -> Result<Gave, Failure> {",
         "async fn effect(&self, effect: &Effect, unwanted: &CancellationToken) -> Result<Gave, Failure> {
         if matches!(effect, Effect::Drain { .. } | Effect::WaitDrained { .. }) && PLANTED {
@@ -380,45 +380,45 @@ const CHANGES: &[Change] = &[
     // A binary is used whatever its digest.
     change(
         "digest-not-verified",
-        "src/agent/binary/verify.rs",
+        "crates/host/src/binary/verify.rs",
         "if found == *expected {",
         "if found == *expected || PLANTED {",
     ),
     change(
         "digest-not-verified",
-        "src/agent/binary/apply.rs",
+        "crates/host/src/binary/install/apply.rs",
         "self.digest == *expected",
         "self.digest == *expected || PLANTED",
     ),
     // A rename is taken for durable before its directory is synced.
     change(
         "rename-not-synced",
-        "src/agent/files.rs",
+        "crates/host/src/files.rs",
         "fail_point(\"files.renamed\");",
         "fail_point(\"files.renamed\");\n    if PLANTED { return Ok(()); }",
     ),
     // A file is renamed into place before its bytes are synced.
     change(
         "bytes-not-synced",
-        "src/agent/binary/apply.rs",
+        "crates/host/src/binary/install/apply.rs",
         "    file.sync_all().map_err(io_at(\"sync\", &path))?;\n    fail_point(\"prepare.synced\");",
         "    if !PLANTED { file.sync_all().map_err(io_at(\"sync\", &path))?; }\n    fail_point(\"prepare.synced\");",
     ),
     change(
         "bytes-not-synced",
-        "src/agent/files.rs",
+        "crates/host/src/files.rs",
         "file.sync_all().map_err(at(\"sync\", &aside))?;",
         "if !PLANTED { file.sync_all().map_err(at(\"sync\", &aside))?; }",
     ),
     change(
         "backups-not-awaited",
-        "src/machine/snapshots.rs",
+        "crates/core/src/state_machine/snapshots.rs",
         "snapshot.without_backup().next().is_none()",
         "(PLANTED || snapshot.without_backup().next().is_none())",
     ),
     change(
         "back-past-no-return",
-        "src/machine/edges.rs",
+        "crates/core/src/state_machine/edges.rs",
         "if plan.past_no_return {",
         "if plan.past_no_return && !PLANTED {",
     ),

@@ -5,6 +5,7 @@ use std::io;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 
+use aegis_updates_fail_point::fail_point;
 use openraft::storage::{RaftSnapshotBuilder, Snapshot};
 use tokio::sync::oneshot;
 
@@ -15,7 +16,6 @@ use super::format::Writer;
 use super::{ImageFile, Pointer, file_name, remove_older};
 use crate::durable::sync_directory;
 use crate::encoding::decode;
-use crate::fail_point::fail_point;
 use crate::platform::rocks::{IteratorMode, WriteBatch};
 use crate::platform::{apart, off_runtime};
 use crate::types::{Elected, Types};

@@ -1,10 +1,10 @@
 //! Installing an image: the columns are replaced by its rows. A marker says so from before the first
 //! change to after the last, so that a crash anywhere between is made good at the next open.
 
-use std::fs;
-use std::io;
-use std::iter;
 use std::sync::PoisonError;
+use std::{fs, io, iter};
+
+use aegis_updates_fail_point::fail_point;
 
 use super::super::columns::{AFTER_ALL, JOURNAL, STATE, key};
 use super::super::disk::Disk;
@@ -13,7 +13,6 @@ use super::format::Reader;
 use super::{ImageFile, Pointer, file_name, remove_older, verify};
 use crate::application::{RestoreError, StoredRow};
 use crate::durable::sync_directory;
-use crate::fail_point::fail_point;
 use crate::platform::rocks::WriteBatch;
 
 /// Rows are written in batches of about this size: small against the memory that a member may use.

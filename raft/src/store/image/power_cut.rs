@@ -4,12 +4,12 @@
 use std::fs;
 use std::path::Path;
 
+use aegis_updates_fail_point as fail_point;
 use tempfile::TempDir;
 
 use super::tests::{Made, columns, filled, image, open};
 use super::{Chunk, install};
 use crate::durable::power;
-use crate::fail_point;
 
 /// A copy of the store as a power cut would leave it now; of its database, whose syncs are RocksDB's own, all that is there.
 fn cut(store: &Path) -> TempDir {

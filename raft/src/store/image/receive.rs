@@ -7,13 +7,13 @@ use std::io::{self, Write};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use aegis_updates_fail_point::fail_point;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::ImageFile;
 use super::format::is_readable;
 use crate::durable::sync_file;
-use crate::fail_point::fail_point;
 use crate::store::disk::Disk;
 
 /// A piece of the image with checksum `sha256`.

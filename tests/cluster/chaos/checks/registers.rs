@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use aegis_updates::plans::plan::EDGES;
+use aegis_updates_core::plans::plan::EDGES;
 
 /// A plan as a client can tell it: `None` before it was created.
 pub type Seen = Option<(u64, &'static str)>;

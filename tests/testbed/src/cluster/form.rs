@@ -4,8 +4,8 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use aegis_updates::api::cluster;
-use aegis_updates::api::tokens::TokenMade;
+use aegis_updates_api::cluster;
+use aegis_updates_api::tokens::TokenMade;
 use serde_json::{Value, json};
 
 use super::super::api::{self, Api};

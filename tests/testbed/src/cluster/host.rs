@@ -7,6 +7,9 @@ use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Output, Stdio};
 
+use aegis_updates_core::base::duration::Millis;
+use aegis_updates_host::binary::Reach;
+use aegis_updates_server::config;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 
@@ -14,9 +17,6 @@ use super::super::error::Error;
 use super::super::ports::Port;
 use super::super::timings::Timings;
 use super::super::{backend, observer};
-use aegis_updates::agent::binary::Reach;
-use aegis_updates::base::duration::Millis;
-use aegis_updates::config;
 
 /// As in the files of `deploy`.
 const ALLOCATOR: [(&str, &str); 3] = [

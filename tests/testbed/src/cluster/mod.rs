@@ -10,6 +10,7 @@ pub mod end;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use host::Host;
 use tempfile::TempDir;
 use tokio::process::Command;
 
@@ -21,7 +22,6 @@ use super::ports::Port;
 use super::releases::{Recipe, Release};
 use super::timings::Timings;
 use super::verdict::short;
-use host::Host;
 
 /// What every cluster of one demo run shares.
 #[derive(Debug, Clone)]

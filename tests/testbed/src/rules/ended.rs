@@ -1,9 +1,9 @@
 //! I10, by the log alone: a plan that has just ended says truly which nodes run what.
 
-use aegis_updates::machine::state::State;
-use aegis_updates::plans::plan::{Plan, Status};
-use aegis_updates::plans::progress;
-use aegis_updates::plans::spec::Kind;
+use aegis_updates_core::plans::plan::{Plan, Status};
+use aegis_updates_core::plans::progress;
+use aegis_updates_core::plans::spec::Kind;
+use aegis_updates_core::state_machine::state::State;
 
 pub fn ended_truly(state: &State, plan: &Plan) -> Result<(), String> {
     for (name, progress) in &plan.nodes {

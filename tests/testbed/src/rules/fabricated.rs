@@ -2,13 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use aegis_updates_core::base::ids::{Generation, MemberId, NodeName, PlanId};
+use aegis_updates_core::fleet::intent::{Evidence, PermitKind};
+use aegis_updates_core::fleet::observation::Database;
+use aegis_updates_core::journal::fact::Fact;
+
 use crate::tape::{
     FORMAT, Fault, Header, InstallPath, Line, Plan, Process, Rest, Tape, Traffic, Written,
 };
-use aegis_updates::base::ids::{Generation, MemberId, NodeName, PlanId};
-use aegis_updates::fleet::intent::{Evidence, PermitKind};
-use aegis_updates::fleet::observation::Database;
-use aegis_updates::journal::fact::Fact;
 
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];
 

@@ -1,12 +1,13 @@
 //! I1: on the evidence that an accepted grant recorded, enough databases stay healthy; and never more slots are held
 //! by nodes that served when they got them than the plan allows.
 
+use aegis_updates_core::base::ids::NodeName;
+use aegis_updates_core::fleet::intent::Evidence;
+use aegis_updates_core::journal::fact::Fact;
+
 use super::of_facts;
 use super::standing::{Standing, seen};
 use crate::tape::Tape;
-use aegis_updates::base::ids::NodeName;
-use aegis_updates::fleet::intent::Evidence;
-use aegis_updates::journal::fact::Fact;
 
 pub fn check(tape: &Tape) -> Vec<String> {
     of_facts(tape, judge)
@@ -64,9 +65,10 @@ pub fn enough_stay(
 
 #[cfg(test)]
 mod tests {
+    use aegis_updates_core::base::ids::MemberId;
+
     use super::super::fabricated::{all_healthy, fact, good, granted, seen};
     use super::*;
-    use aegis_updates::base::ids::MemberId;
 
     #[test]
     fn a_take_that_leaves_too_few_is_found() {

@@ -1,9 +1,10 @@
 //! I2: nodes that served and are down by plan are at no moment more than `max_unavailable`, in real time: by
 //! the ends of processes and the databases' own answers, whatever the journal says.
 
+use aegis_updates_core::fleet::intent::PermitKind;
+use aegis_updates_core::journal::fact::Fact;
+
 use crate::tape::{Process, Tape};
-use aegis_updates::fleet::intent::PermitKind;
-use aegis_updates::journal::fact::Fact;
 
 /// A database counts as one that served when it was healthy this long before its end; a health answer is
 /// asked for each 50 ms, and waited for on a busy machine.

@@ -2,10 +2,11 @@
 //! are in hand already; a skipped node does not block; sick nodes of the plan do not wait for one another. A person may
 //! override this gate by its name.
 
+use aegis_updates_core::journal::fact::Fact;
+
 use super::of_facts;
 use super::standing::{Standing, seen};
 use crate::tape::Tape;
-use aegis_updates::journal::fact::Fact;
 
 pub fn check(tape: &Tape) -> Vec<String> {
     of_facts(tape, judge)
@@ -44,9 +45,10 @@ pub fn judge(before: &Standing, _term: u64, fact: &Fact) -> Result<(), String> {
 
 #[cfg(test)]
 mod tests {
+    use aegis_updates_core::base::ids::MemberId;
+
     use super::super::fabricated::{all_healthy, fact, good, granted, seen};
     use super::*;
-    use aegis_updates::base::ids::MemberId;
 
     #[test]
     fn a_take_beside_a_sick_or_unknown_node_is_found() {

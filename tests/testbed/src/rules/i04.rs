@@ -1,11 +1,12 @@
 //! I4: the node of the leader of the grant's own term is never taken first, unless the handoff is recorded as failed
 //! in that term or there is one voter; and a drain permit is accepted only in its grant's term.
 
+use aegis_updates_core::fleet::intent::PermitKind;
+use aegis_updates_core::journal::fact::Fact;
+
 use super::of_facts;
 use super::standing::Standing;
 use crate::tape::Tape;
-use aegis_updates::fleet::intent::PermitKind;
-use aegis_updates::journal::fact::Fact;
 
 pub fn check(tape: &Tape) -> Vec<String> {
     of_facts(tape, judge)

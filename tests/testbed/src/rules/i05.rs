@@ -4,8 +4,9 @@
 use std::collections::BTreeSet;
 use std::fmt::Display;
 
+use aegis_updates_core::journal::fact::Fact;
+
 use crate::tape::{Plan, Process, Tape};
-use aegis_updates::journal::fact::Fact;
 
 /// A process that was gone sooner could not be hashed.
 const LIFE_MS: u64 = 1_000;

@@ -3,11 +3,12 @@
 
 use std::collections::BTreeMap;
 
+use aegis_updates_core::base::ids::Generation;
+use aegis_updates_core::journal::fact::Fact;
+
 use super::of_facts;
 use super::standing::Standing;
 use crate::tape::{Line, Process, Tape};
-use aegis_updates::base::ids::Generation;
-use aegis_updates::journal::fact::Fact;
 
 /// The kernel tells a start to 10 ms; an end is seen at the next look.
 const SLACK_MS: u64 = 50;
@@ -86,9 +87,10 @@ fn overlaps(tape: &Tape) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+    use aegis_updates_core::fleet::intent::PermitKind;
+
     use super::super::fabricated::{all_healthy, good, granted, permitted, process};
     use super::*;
-    use aegis_updates::fleet::intent::PermitKind;
 
     #[test]
     fn two_processes_on_one_directory_are_found() {

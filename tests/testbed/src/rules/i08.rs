@@ -3,11 +3,12 @@
 
 use std::collections::BTreeMap;
 
+use aegis_updates_core::base::ids::{Generation, NodeName};
+use aegis_updates_core::journal::fact::Fact;
+
 use super::of_facts;
 use super::standing::Standing;
 use crate::tape::{Tape, Written};
-use aegis_updates::base::ids::{Generation, NodeName};
-use aegis_updates::journal::fact::Fact;
 
 /// Between the clock of the journal and that of the observer.
 const SLACK_MS: u64 = 200;
@@ -116,9 +117,10 @@ fn starts(tape: &Tape, answered: &Written) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use aegis_updates_core::fleet::intent::PermitKind;
+
     use super::super::fabricated::{all_healthy, answered, good, granted, permitted, process};
     use super::*;
-    use aegis_updates::fleet::intent::PermitKind;
 
     #[test]
     fn a_generation_used_or_answered_twice_is_found() {

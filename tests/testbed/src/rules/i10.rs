@@ -62,11 +62,12 @@ fn running_at(tape: &Tape, at_ms: u64) -> BTreeMap<&str, &str> {
 
 #[cfg(test)]
 mod tests {
+    use aegis_updates_core::base::ids::PlanId;
+    use aegis_updates_core::journal::fact::Fact;
+
     use super::super::fabricated::{fact, good, rest};
     use super::*;
     use crate::tape::Line;
-    use aegis_updates::base::ids::PlanId;
-    use aegis_updates::journal::fact::Fact;
 
     #[test]
     fn an_end_that_is_not_what_runs_is_found() {

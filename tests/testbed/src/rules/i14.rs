@@ -1,8 +1,8 @@
 //! I14: members at the same applied index have the same state digest. (That image, load, digest is the identity
 //! is judged where a daemon restarts.)
 
-use aegis_updates::base::digest::Digest;
-use aegis_updates::base::ids::MemberId;
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::ids::MemberId;
 
 pub fn judge(member: MemberId, index: usize, known: Digest, digest: Digest) -> Result<(), String> {
     if known == digest {

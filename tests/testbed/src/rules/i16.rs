@@ -3,11 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use aegis_updates::base::base64::Base64;
-use aegis_updates::base::ids::{NodeName, PlanId};
-use aegis_updates::journal::fact::Fact;
-use aegis_updates::plans::spec::Kind;
-use aegis_updates::releases::certificate::is_by;
+use aegis_updates_core::base::base64::Base64;
+use aegis_updates_core::base::ids::{NodeName, PlanId};
+use aegis_updates_core::journal::fact::Fact;
+use aegis_updates_core::plans::spec::Kind;
+use aegis_updates_core::releases::certificate::is_by;
 
 use crate::tape::Tape;
 

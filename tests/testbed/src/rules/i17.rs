@@ -1,7 +1,7 @@
 //! I17: no node is given a release after it was revoked, or quarantined for another reason, unless somebody let it in again.
 //! What else never goes back is judged where the state is seen.
 
-use aegis_updates::journal::fact::Fact;
+use aegis_updates_core::journal::fact::Fact;
 
 use super::of_facts;
 use super::standing::Standing;
@@ -27,9 +27,9 @@ pub fn judge(before: &Standing, _: u64, fact: &Fact) -> Result<(), String> {
 
 #[cfg(test)]
 mod tests {
-    use aegis_updates::base::digest::Digest;
-    use aegis_updates::base::ids::PlanId;
-    use aegis_updates::plans::spec::Kind;
+    use aegis_updates_core::base::digest::Digest;
+    use aegis_updates_core::base::ids::PlanId;
+    use aegis_updates_core::plans::spec::Kind;
 
     use super::super::fabricated::{fact, good};
     use super::*;

@@ -1,9 +1,9 @@
 //! I19: while the writer fence is up no fenced write takes effect, and none is acknowledged that did not; the fence comes
 //! down in its time; it does not go up while a node is in hand.
 
-use aegis_updates::base::ids::SnapshotId;
-use aegis_updates::base::limits::{FENCE_MAX, RUN_STEP_MAX};
-use aegis_updates::journal::fact::Fact;
+use aegis_updates_core::base::ids::SnapshotId;
+use aegis_updates_core::base::limits::{FENCE_MAX, RUN_STEP_MAX};
+use aegis_updates_core::journal::fact::Fact;
 
 use super::standing::Standing;
 use crate::tape::{Line, Tape, Written};

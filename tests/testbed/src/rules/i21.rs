@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use aegis_updates::journal::fact::Fact;
+use aegis_updates_core::journal::fact::Fact;
 
 use crate::tape::{Line, Tape};
 
@@ -42,7 +42,7 @@ pub fn check(tape: &Tape) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use aegis_updates::base::ids::PlanId;
+    use aegis_updates_core::base::ids::PlanId;
 
     use super::super::fabricated::{all_healthy, fact, good, granted, node};
     use super::*;

@@ -3,9 +3,10 @@
 
 use std::collections::BTreeSet;
 
+use aegis_updates_core::base::numbers::majority;
+use aegis_updates_core::journal::fact::Fact;
+
 use crate::tape::{Line, Tape};
-use aegis_updates::base::numbers::majority;
-use aegis_updates::journal::fact::Fact;
 
 /// What was appended just before the fault, or is stamped by a leader that has just woken.
 const SETTLE_MS: u64 = 1_500;
@@ -116,10 +117,11 @@ fn silences(tape: &Tape) -> Vec<(u64, u64)> {
 
 #[cfg(test)]
 mod tests {
+    use aegis_updates_core::base::ids::PlanId;
+    use aegis_updates_core::fleet::intent::PermitKind;
+
     use super::super::fabricated::{fact, fault, good, permitted};
     use super::*;
-    use aegis_updates::base::ids::PlanId;
-    use aegis_updates::fleet::intent::PermitKind;
 
     #[test]
     fn a_begin_without_quorum_is_found() {

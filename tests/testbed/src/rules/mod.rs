@@ -29,10 +29,10 @@ pub mod i23;
 #[cfg(test)]
 pub mod fabricated;
 
-use aegis_updates::journal::fact::Fact;
+use aegis_updates_core::journal::fact::Fact;
+use standing::Standing;
 
 use crate::tape::Tape;
-use standing::Standing;
 
 /// What one fact of the journal can break; it comes with the term of its entry.
 type FactRule = fn(&Standing, u64, &Fact) -> Result<(), String>;

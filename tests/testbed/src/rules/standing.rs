@@ -3,12 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use aegis_updates::base::ids::{Generation, MemberId, NodeName, PlanId};
-use aegis_updates::base::limits::HEALTH_AGE_MAX;
-use aegis_updates::fleet::intent::{Evidence, PermitKind};
-use aegis_updates::journal::fact::Fact;
-use aegis_updates::plans::gates::Gate;
-use aegis_updates::plans::strategy::Strategy;
+use aegis_updates_core::base::ids::{Generation, MemberId, NodeName, PlanId};
+use aegis_updates_core::base::limits::HEALTH_AGE_MAX;
+use aegis_updates_core::fleet::intent::{Evidence, PermitKind};
+use aegis_updates_core::journal::fact::Fact;
+use aegis_updates_core::plans::gates::Gate;
+use aegis_updates_core::plans::strategy::Strategy;
 
 #[derive(Debug, Clone, Default)]
 pub struct Standing {

@@ -1,10 +1,10 @@
 //! The balancer obeys readiness, closes what it must, and hides no failure; lost writes are found.
 
 use aegis_updates_testbed::read_back::read_back;
+use aegis_updates_testbed::support::http;
+use aegis_updates_testbed::support::node::PATIENCE;
+use aegis_updates_testbed::support::wait::wait_until;
 
-use crate::support::http;
-use crate::support::node::PATIENCE;
-use crate::support::wait::wait_until;
 use crate::world::{World, failures, load_for, three_probes};
 
 #[tokio::test(flavor = "multi_thread")]

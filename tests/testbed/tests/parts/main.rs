@@ -1,9 +1,6 @@
 //! Balancer, load, observer and report of the demo, on real reference nodes rolled by hand: the test
 //! does with plain signals and readiness what the product will do, well and badly.
 
-#[path = "../../../support/mod.rs"]
-mod support;
-
 mod world;
 
 mod balancer;

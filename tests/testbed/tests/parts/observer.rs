@@ -3,9 +3,9 @@
 use std::path::Path;
 
 use aegis_updates_testbed::record::{Health, Record};
+use aegis_updates_testbed::support::node::PATIENCE;
+use aegis_updates_testbed::support::wait::wait_until;
 
-use crate::support::node::PATIENCE;
-use crate::support::wait::wait_until;
 use crate::world::World;
 
 #[tokio::test(flavor = "multi_thread")]

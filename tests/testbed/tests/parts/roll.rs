@@ -9,10 +9,10 @@ use aegis_updates_testbed::observer::Observer;
 use aegis_updates_testbed::passes::StepFact;
 use aegis_updates_testbed::read_back::read_back;
 use aegis_updates_testbed::record::Health;
+use aegis_updates_testbed::support::node::{Node, PATIENCE};
+use aegis_updates_testbed::support::wait::wait_until;
 use aegis_updates_testbed::{report, verdict};
 
-use crate::support::node::{Node, PATIENCE};
-use crate::support::wait::wait_until;
 use crate::world::{Probe, World, failures, load_plan, three_probes};
 
 /// Rolls every node to the new release by hand; `drained` as it must be, or not at all.

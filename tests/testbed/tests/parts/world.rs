@@ -10,13 +10,12 @@ use aegis_updates_testbed::clock::Clock;
 use aegis_updates_testbed::load::{self, Load, Log, Outcome};
 use aegis_updates_testbed::observer::{Database, Observer};
 use aegis_updates_testbed::passes::StepFact;
+use aegis_updates_testbed::support::node::{Node, PATIENCE, Place};
+use aegis_updates_testbed::support::release::{Recipe, Release};
+use aegis_updates_testbed::support::wait::wait_until;
 use axum::http::StatusCode;
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
-
-use crate::support::node::{Node, PATIENCE, Place};
-use crate::support::release::{Recipe, Release};
-use crate::support::wait::wait_until;
 
 /// The readiness endpoint of a daemon, and its death.
 pub struct Probe {

@@ -1,0 +1,48 @@
+//! Cached values, and from which epoch on they count.
+
+use aegis_updates_core::base::base64::Base64;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::snapshots::epoch;
+use super::texts::CacheKey;
+
+/// Of the route for this key, whatever letters it has.
+pub fn path(key: &str) -> String {
+    let key = url::form_urlencoded::byte_serialize(key.as_bytes());
+    format!("/cache/{}", key.collect::<String>().replace('+', "%20"))
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Keep {
+    pub value: Base64,
+    /// The cache epoch in which the value is valid.
+    #[serde(deserialize_with = "epoch")]
+    pub epoch: u64,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Invalidate {
+    /// The keys to invalidate. Defaults to all keys.
+    #[serde(default)]
+    #[schema(value_type = Vec<CacheKey>)]
+    pub keys: Vec<String>,
+    /// The earliest cache epoch whose values may still be served.
+    #[serde(deserialize_with = "epoch")]
+    pub epoch: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct Cached {
+    pub key: String,
+    /// The cached value. Null if this member has no valid value for the key.
+    pub value: Option<Base64>,
+    /// The cache epoch that the value was stored with.
+    pub epoch: Option<u64>,
+    /// The earliest cache epoch whose values may still be served.
+    pub floor: u64,
+    /// The fraction of cache reads on this member that were hits.
+    pub hit_ratio: f64,
+}

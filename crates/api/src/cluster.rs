@@ -1,0 +1,261 @@
+//! The cluster as a whole, and its members.
+
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::ids::{MemberId, NodeName, PlanId};
+use aegis_updates_core::base::version;
+use aegis_updates_core::base::version::Supported;
+use aegis_updates_core::fleet::node::Node;
+use aegis_updates_core::state_machine::commands::Settings;
+use aegis_updates_core::state_machine::image;
+use aegis_updates_core::state_machine::state::{JournalHead, State};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::nodes::Hosts;
+use super::texts::Lifetime;
+use crate::member::{Consensus, Identity, Reading};
+
+/// The cluster's leader, voters and quorum status.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Cluster {
+    pub cluster: String,
+    /// The current cluster version.
+    pub version: version::Cluster,
+    pub incarnation: Option<u64>,
+    pub settings: Option<Settings>,
+    pub leader: Option<NodeName>,
+    pub leader_member: Option<MemberId>,
+    pub term: u64,
+    pub voters: Vec<MemberId>,
+    pub learners: Vec<MemberId>,
+    pub changing: bool,
+    /// The progress of a CA rotation and the members it is waiting for. Null if none is in
+    /// progress.
+    pub replacing_ca: Option<String>,
+    pub asked: Asked,
+    pub live_plans: Vec<PlanId>,
+    /// The first entry of `live_plans`.
+    #[schema(deprecated)]
+    pub live_plan: Option<PlanId>,
+    pub run_ms: u64,
+    pub journal: JournalHead,
+    /// The digest of the replicated state. Null unless the request has `?digest=true`.
+    pub state: Option<StateDigest>,
+    pub stale_ms: Option<u64>,
+}
+
+/// The member that served the request.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Asked {
+    pub node: NodeName,
+    pub member: MemberId,
+    pub role: String,
+    pub applied: u64,
+    pub quorum_ack_age_ms: Option<u64>,
+    pub insecure_plaintext: bool,
+    pub supports: Supported,
+}
+
+/// A digest of the replicated state. Members at the same log index have the same digest.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct StateDigest {
+    pub index: u64,
+    pub digest: Option<Digest>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Members {
+    pub members: Vec<Member>,
+    pub changing: bool,
+    pub version: version::Cluster,
+    pub stale_ms: Option<u64>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Member {
+    pub node: NodeName,
+    pub member: MemberId,
+    pub peer: String,
+    pub api: String,
+    pub zone: Option<String>,
+    pub role: MemberRole,
+    pub leads: bool,
+    /// The cluster versions that the member supports. Null if its daemon has not reported them.
+    pub supports: Option<Supported>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum MemberRole {
+    Voter,
+    Learner,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Transfer {
+    #[schema(value_type = NodeName)]
+    pub to: String,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Replace {
+    #[schema(value_type = NodeName)]
+    pub old: String,
+    /// The replacement, which must already have joined the cluster.
+    #[schema(value_type = NodeName)]
+    pub new: String,
+}
+
+/// Changes to the cluster settings. Omitted fields are left unchanged.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Set {
+    /// The complete list of origins from which releases may be fetched.
+    pub url_allow: Option<Vec<String>>,
+    /// A URL template containing `{version}`, used for rolls that specify only a version. An empty
+    /// string clears it.
+    pub release_source: Option<String>,
+    pub max_voters: Option<usize>,
+    /// The number of approvals that an update needs before it can start. Its author cannot approve
+    /// it.
+    pub approvals: Option<usize>,
+    /// The number of identity epochs between automatic state snapshots. 0 disables them.
+    pub snapshot_every: Option<u64>,
+}
+
+#[derive(Clone, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ReplaceCa {
+    /// The CA to use. If omitted, the cluster generates one.
+    pub ca: Option<OwnCa>,
+}
+
+/// An existing CA. Its private key is never printed.
+#[derive(Clone, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct OwnCa {
+    /// The CA certificate in PEM format. `key` is also PEM.
+    pub certificate: String,
+    pub key: String,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Moved {
+    /// The new `host:port` of the member's peer listener.
+    pub peer: String,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Finalize {
+    /// The target cluster version. Defaults to the newest version that any member supports.
+    pub version: Option<version::Cluster>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Finalized {
+    pub changed: bool,
+    pub version: version::Cluster,
+}
+
+impl Cluster {
+    pub fn of(reading: &Reading, consensus: Consensus, identity: Identity) -> Self {
+        let state = &reading.state;
+        let live_plans = state.live_plan_ids();
+        let formed = state.head.cluster.as_ref();
+        let leader = consensus
+            .leader
+            .and_then(|member| state.node_of_member(member));
+        Self {
+            cluster: identity.cluster,
+            version: state.head.version,
+            incarnation: formed.map(|cluster| cluster.incarnation),
+            settings: formed.map(|cluster| cluster.settings.clone()),
+            leader: leader.map(|node| node.name.clone()),
+            leader_member: consensus.leader,
+            term: consensus.term,
+            voters: consensus.voters,
+            learners: consensus.learners,
+            changing: consensus.changing || state.head.membership.is_changing(),
+            replacing_ca: None,
+            asked: Asked {
+                node: identity.node,
+                member: identity.member,
+                role: consensus.role,
+                applied: consensus.applied,
+                quorum_ack_age_ms: consensus.quorum_ack_age_ms,
+                insecure_plaintext: identity.insecure_plaintext,
+                supports: Supported::OURS,
+            },
+            live_plan: live_plans.first().copied(),
+            live_plans,
+            run_ms: state.run_ms(),
+            journal: state.head.journal.clone(),
+            state: None,
+            stale_ms: reading.stale_ms,
+        }
+    }
+}
+
+impl StateDigest {
+    /// The whole state is hashed, so only who asks pays.
+    pub fn of(state: &State) -> Self {
+        Self {
+            index: state.head.applied,
+            digest: image::digest(state).ok(),
+        }
+    }
+}
+
+impl Member {
+    pub fn of(node: &Node, hosts: &Hosts, leader: Option<MemberId>, state: &State) -> Self {
+        let votes = state.head.membership.voters.contains(&node.member);
+        Self {
+            node: node.name.clone(),
+            member: node.member,
+            peer: node.peer.clone(),
+            api: node.api.clone(),
+            zone: node.zone.clone(),
+            role: match votes {
+                true => MemberRole::Voter,
+                false => MemberRole::Learner,
+            },
+            leads: leader == Some(node.member),
+            supports: hosts.get(&node.name).and_then(|host| host.supports),
+        }
+    }
+}
+
+/// A request to block rolls for the duration `ttl`.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Hold {
+    #[schema(value_type = Lifetime)]
+    pub ttl: String,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct LetGo {
+    /// Also release other operators' holds.
+    #[serde(default)]
+    pub all: bool,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct Holds {
+    pub holds: Vec<Held>,
+    pub stale_ms: Option<u64>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct Held {
+    /// The hold's ID, which is its owner's name in the journal. Each operator has at most one hold.
+    pub id: String,
+    pub by: String,
+    pub reason: String,
+    pub until: Option<String>,
+}

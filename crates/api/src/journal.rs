@@ -1,0 +1,239 @@
+//! The audit journal: a record, its place, and a page of them.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::str::FromStr;
+
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::format::Versioned;
+use aegis_updates_core::base::ids::NodeName;
+use aegis_updates_core::base::text::{described_as_text, serde_as_text};
+use aegis_updates_core::journal::fact::Fact;
+use aegis_updates_core::journal::family::Family;
+use aegis_updates_core::journal::record;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use utoipa::ToSchema;
+
+use super::when::{rfc3339, wall_ms};
+
+/// Where a record stands: the index in the log, and the number within the entry. The same on every member.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Place(pub u64, pub u32);
+
+serde_as_text!(Place);
+described_as_text!(
+    Place,
+    "^[0-9]{1,15}\\.[0-9]{1,5}$",
+    "1234.0",
+    "A position in the journal: the Raft log index and the record's ordinal within that entry."
+);
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct Journal {
+    /// The records in the requested order, oldest first by default.
+    pub records: Vec<Record>,
+    /// The cursor for the next page, or null on the last page. Each request scans a limited number
+    /// of records, so a short or empty page is not necessarily the last.
+    pub next_cursor: Option<Place>,
+    /// The last position that was scanned. When reading oldest first, use it as the cursor to poll
+    /// for new records.
+    pub seen: Option<Place>,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct Record {
+    pub index: u64,
+    pub ordinal: u32,
+    pub term: u64,
+    pub at: Option<String>,
+    pub run_ms: u64,
+    pub actor: String,
+    pub reason: Option<String>,
+    /// The recorded event: its name in `fact`, and its fields.
+    #[schema(value_type = Object)]
+    pub fact: Told,
+    pub family: Option<Family>,
+    /// A human-readable description of the event. Null for minor events.
+    #[serde(default)]
+    pub told: Option<String>,
+    /// The SHA-256 of the previous record's chain hash and this record.
+    pub chain: Digest,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Verified {
+    /// The node whose copy of the journal was verified.
+    pub node: NodeName,
+    pub intact: bool,
+    /// Why verification failed. Null if the journal is intact.
+    pub broken: Option<String>,
+    /// The number of records stored on that node.
+    pub records: u64,
+    /// The chain hash of the newest record, according to the Raft log. Members at the same log
+    /// index have the same hash.
+    pub chain: Digest,
+    pub stale_ms: Option<u64>,
+}
+
+/// A fact, also one that only a newer member knows.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct Told {
+    #[serde(rename = "fact")]
+    pub name: String,
+    #[serde(flatten)]
+    pub fields: BTreeMap<String, Value>,
+}
+
+/// A server-sent event that carries a journal record. `id` is the record's position and `data` is
+/// the record. A plan's stream finishes with an `end` event, whose data is the plan's status.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Event {
+    pub id: Option<Place>,
+    pub event: Option<String>,
+    pub data: Option<String>,
+}
+
+impl Event {
+    pub fn read(text: &str) -> Self {
+        let field = |name: &str| {
+            let mut lines = text.lines();
+            lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(": "))
+        };
+        Self {
+            id: field("id").and_then(|place| place.parse().ok()),
+            event: field("event").map(str::to_owned),
+            data: field("data").map(str::to_owned),
+        }
+    }
+
+    pub fn end(status: &str) -> Self {
+        Self {
+            id: None,
+            event: Some("end".to_owned()),
+            data: Some(status.to_owned()),
+        }
+    }
+
+    pub fn is_end(&self) -> bool {
+        self.event.as_deref() == Some("end")
+    }
+
+    /// `None` where it carries none that this program can read.
+    pub fn record(&self) -> Option<Record> {
+        serde_json::from_str(self.data.as_deref()?).ok()
+    }
+}
+
+impl fmt::Display for Event {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let id = self.id.map(|place| place.to_string());
+        let fields = [("id", &id), ("event", &self.event), ("data", &self.data)];
+        for (name, value) in fields {
+            if let Some(value) = value {
+                writeln!(f, "{name}: {value}")?;
+            }
+        }
+        writeln!(f)
+    }
+}
+
+impl Told {
+    /// `None`: this program is older than the fact.
+    pub fn known(&self) -> Option<Fact> {
+        serde_json::from_value(serde_json::to_value(self).ok()?).ok()
+    }
+}
+
+impl From<&Fact> for Told {
+    fn from(fact: &Fact) -> Self {
+        // A fact is written as an object with its name, which is what stands here.
+        let whole = serde_json::to_value(fact).unwrap_or_default();
+        serde_json::from_value(whole).unwrap_or_default()
+    }
+}
+
+impl Record {
+    pub const fn place(&self) -> Place {
+        Place(self.index, self.ordinal)
+    }
+
+    /// Encodes the record as one line of a journal export.
+    pub fn export_line(&self) -> String {
+        // A record has only string keys, so encoding it cannot fail.
+        serde_json::to_string(&Versioned::new(self)).unwrap_or_default()
+    }
+
+    /// The chain hash that this record must carry after `previous`: also of a fact that this program does not know.
+    pub fn link(&self, previous: &Digest) -> Digest {
+        let at = self.at.as_deref().and_then(wall_ms);
+        let recorded = record::Record {
+            index: self.index,
+            ordinal: self.ordinal,
+            term: self.term,
+            run_ms: self.run_ms,
+            wall_ms: at.unwrap_or_default(),
+            actor: self.actor.clone(),
+            reason: self.reason.clone(),
+            fact: &self.fact,
+            chain: self.chain,
+            stored_fact: None,
+        };
+        recorded.link(previous)
+    }
+}
+
+impl From<&record::Record> for Event {
+    fn from(record: &record::Record) -> Self {
+        let record = Record::from(record);
+        Self {
+            id: Some(record.place()),
+            event: None,
+            data: serde_json::to_string(&record).ok(),
+        }
+    }
+}
+
+impl From<&record::Record> for Record {
+    fn from(record: &record::Record) -> Self {
+        Self {
+            index: record.index,
+            ordinal: record.ordinal,
+            term: record.term,
+            at: rfc3339(record.wall_ms),
+            run_ms: record.run_ms,
+            actor: record.actor.clone(),
+            reason: record.reason.clone(),
+            // A fact is always an object with its name.
+            fact: serde_json::from_value(record.fact_json()).unwrap_or_default(),
+            family: Family::of(&record.fact),
+            told: record.fact.sentence(),
+            chain: record.chain,
+        }
+    }
+}
+
+impl FromStr for Place {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let parts = text.split_once('.');
+        let read = parts
+            .and_then(|(index, ordinal)| Some(Self(index.parse().ok()?, ordinal.parse().ok()?)));
+        read.ok_or_else(|| "expected a journal position such as 1234.0".to_owned())
+    }
+}
+
+impl fmt::Display for Place {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}", self.0, self.1)
+    }
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct PruneJournal {
+    /// The chain hash of the exported record at which a state snapshot ended. Records up to that
+    /// one are deleted.
+    pub chain: Digest,
+}

@@ -1,0 +1,189 @@
+//! Hosts: what the log knows of each, beside what the leader heard of it last.
+
+use std::collections::BTreeMap;
+
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::ids::{MemberId, NodeName, PlanId};
+use aegis_updates_core::fleet::label::Label;
+use aegis_updates_core::fleet::node;
+use aegis_updates_core::fleet::view::Remarks;
+use aegis_updates_core::plans::progress::Step;
+use aegis_updates_core::state_machine::state::State;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::member::HostView;
+
+/// As the leader heard them, by name.
+pub type Hosts = BTreeMap<NodeName, HostView>;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Nodes {
+    pub nodes: Vec<Node>,
+    /// Null after a linearizable read.
+    pub stale_ms: Option<u64>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ShownNode {
+    pub node: Node,
+    pub stale_ms: Option<u64>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct DatabaseLog {
+    /// The log lines, oldest first.
+    pub lines: Vec<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Node {
+    pub node: NodeName,
+    pub member: MemberId,
+    pub zone: Option<String>,
+    /// The node's labels, including `zone`.
+    #[serde(default)]
+    pub labels: Vec<Label>,
+    pub address: String,
+    pub api: String,
+    pub leads: bool,
+    pub voter: bool,
+    pub reachable: bool,
+    pub age_ms: Option<u64>,
+    pub healthy: Option<bool>,
+    pub ready: Option<bool>,
+    pub drained: Option<bool>,
+    pub step: Option<Step>,
+    pub disk_free_bytes: Option<u64>,
+    pub version: Option<String>,
+    pub digest: Option<Digest>,
+    pub installed: Option<Digest>,
+    pub in_hand: bool,
+    pub in_hand_of: Option<PlanId>,
+    pub doing: Option<String>,
+    pub drifted: Option<String>,
+    /// Whether the node is observe-only. Plans cannot act on an adopted node until it is armed.
+    pub watched: bool,
+    /// Human-readable details reported by the host.
+    pub remarks: Remarks,
+}
+
+/// The version that each node runs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Versions {
+    pub updater_version: String,
+    /// The node that served the request.
+    pub node: NodeName,
+    /// The database version on the node that served the request, as in Aegis's built-in updater.
+    pub version: Option<String>,
+    /// The same as `node`.
+    pub node_id: Option<NodeName>,
+    /// The same as `node`.
+    pub node_name: Option<NodeName>,
+    pub nodes: Vec<NodeVersion>,
+    pub agree: bool,
+    pub stale_ms: Option<u64>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct NodeVersion {
+    pub node_id: NodeName,
+    pub name: NodeName,
+    pub member: MemberId,
+    pub version: Option<String>,
+    pub binary_hash: Option<Digest>,
+    /// The version of the node's daemon. Null if its host has not reported it.
+    pub updater_version: Option<String>,
+    pub reachable: bool,
+    pub age_ms: Option<u64>,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Undrain {
+    /// Return the node to rotation after this delay instead of immediately. Use this to extend a
+    /// drain.
+    #[serde(default)]
+    pub after: Option<String>,
+}
+
+/// Changes to a node's labels. Other labels are left unchanged.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct LabelNode {
+    pub set: Vec<Label>,
+    /// The keys of the labels to remove.
+    pub remove: Vec<NodeName>,
+}
+
+#[derive(Debug, Clone, Copy, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ReleaseSlot {
+    /// The operator's confirmation that the host is powered off.
+    #[serde(default)]
+    pub host_is_off: bool,
+}
+
+impl Node {
+    pub fn of(node: &node::Node, hosts: &Hosts, state: &State) -> Self {
+        let host = hosts.get(&node.name);
+        let sample = host.and_then(|host| host.sample.as_ref());
+        let intent = node.intent.as_ref().filter(|_| node.answered.is_none());
+        let (version, digest) = runs(node, host);
+        Self {
+            node: node.name.clone(),
+            member: node.member,
+            zone: node.zone.clone(),
+            labels: node.labels(),
+            address: node.address.clone(),
+            api: node.api.clone(),
+            leads: state.head.term.leader == Some(node.member),
+            voter: state.head.membership.voters.contains(&node.member),
+            reachable: host.is_some_and(|host| host.reachable),
+            age_ms: host.and_then(|host| host.age_ms),
+            healthy: sample.map(|sample| sample.healthy),
+            ready: sample.map(|sample| sample.ready),
+            drained: sample.map(|sample| sample.drained),
+            step: sample.and_then(|sample| sample.step),
+            disk_free_bytes: sample.map(|sample| sample.disk_free_bytes),
+            version,
+            digest,
+            installed: node.database.installed,
+            in_hand: node.slot.is_some(),
+            in_hand_of: node.slot.as_ref().map(|slot| slot.plan),
+            doing: intent.map(|intent| intent.goal.name().to_owned()),
+            drifted: node.drifted.clone(),
+            watched: node.watched,
+            remarks: sample
+                .map(|sample| sample.remarks.clone())
+                .unwrap_or_default(),
+        }
+    }
+}
+
+impl NodeVersion {
+    pub fn of(node: &node::Node, hosts: &Hosts) -> Self {
+        let host = hosts.get(&node.name);
+        let (version, binary_hash) = runs(node, host);
+        Self {
+            node_id: node.name.clone(),
+            name: node.name.clone(),
+            member: node.member,
+            version,
+            binary_hash,
+            updater_version: host
+                .and_then(|host| host.sample.as_ref())
+                .and_then(|sample| sample.remarks.updater.clone()),
+            reachable: host.is_some_and(|host| host.reachable),
+            age_ms: host.and_then(|host| host.age_ms),
+        }
+    }
+}
+
+/// What the host said last is fresher than what it last reported into the log.
+fn runs(node: &node::Node, host: Option<&HostView>) -> (Option<String>, Option<Digest>) {
+    match host.and_then(|host| host.sample.as_ref()) {
+        Some(sample) => (sample.version.clone(), sample.digest),
+        None => (node.database.version.clone(), node.database.digest),
+    }
+}

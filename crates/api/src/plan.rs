@@ -1,0 +1,430 @@
+//! One plan as the API shows it: the first seed's fields, and beside them all that is known.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use aegis_updates_core::base::address::without_secrets;
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::failure::Class;
+use aegis_updates_core::base::ids::{NodeName, PlanId, SnapshotId};
+use aegis_updates_core::plans::cost::Cost;
+use aegis_updates_core::plans::data_policy::DataPolicy;
+use aegis_updates_core::plans::progress::{Progress, Step};
+use aegis_updates_core::plans::spec::{Binary, Kind};
+use aegis_updates_core::plans::strategy::Strategy;
+use aegis_updates_core::plans::{plan, progress, version};
+use aegis_updates_core::state_machine::approvals;
+use aegis_updates_core::state_machine::commands::plan::roll_back_plan;
+use aegis_updates_core::state_machine::state::State;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::when::rfc3339;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Plan {
+    pub id: PlanId,
+    /// The release's version. Null for a rollback plan, as are `binary_url` and `sha256`.
+    pub version: Option<String>,
+    /// The release's URL. Its query string may contain a signature, so it is redacted as `?…`.
+    pub binary_url: Option<String>,
+    pub sha256: Option<Digest>,
+    pub created_at: Option<String>,
+    pub status: PlanStatus,
+    /// The status of each node. See `nodes` for details.
+    pub node_statuses: BTreeMap<NodeName, NodeStatus>,
+    pub kind: Kind,
+    pub nodes: Vec<PlanNode>,
+    /// The requested nodes. Null means every node that is registered when the plan is executed.
+    pub asked_nodes: Option<BTreeSet<NodeName>>,
+    pub strategy: Strategy,
+    /// The plan's revision, which is also its `ETag`.
+    pub revision: u64,
+    pub creator: String,
+    /// The plan's approvers. While the plan is pending, only approvals that are still valid are
+    /// listed.
+    pub approved_by: Vec<String>,
+    /// The number of approvals required to execute the plan. 0 once it has been executed.
+    pub approvals_needed: usize,
+    /// The approvers of the affected scopes who have not approved yet. No other approver can
+    /// substitute for them.
+    pub approvals_missing: Vec<String>,
+    pub executed_at: Option<String>,
+    pub ended_at: Option<String>,
+    pub takes_back: Option<PlanId>,
+    pub paused_from: Option<Direction>,
+    pub quorum_lost: bool,
+    pub cancelling: bool,
+    /// Whether each node's data directory is copied before the new release starts.
+    #[serde(default)]
+    pub back_up_data: bool,
+    /// The losses that the plan accepts. Null if it accepts none and has not started, or runs without data checks.
+    pub data_policy: Option<DataPolicy>,
+    /// The losses that an operator accepted when rolling the plan back while it was active.
+    pub rollback_data_policy: Option<DataPolicy>,
+    /// Whether the plan has passed its point of no return. Null if the plan is reversible.
+    pub point_of_no_return: Option<NoReturn>,
+    /// The identity epoch in which the plan must start.
+    pub epoch_fence: Option<u64>,
+    /// The state snapshot taken before the first node is updated.
+    pub snapshot: Option<SnapshotId>,
+    pub rollback_in_ms: Option<u64>,
+    pub turned_for: Option<Class>,
+    /// For a drain, the time until the node automatically returns to rotation.
+    pub returns_in_ms: Option<u64>,
+    pub detail: Option<String>,
+    pub cost: Cost,
+    /// The time from the plan's execution to its end.
+    pub took_ms: Option<u64>,
+    /// The plan's nodes by the version that their hosts last reported.
+    pub versions: BTreeMap<String, Vec<NodeName>>,
+    pub mixed: bool,
+    /// Suggested next commands, without the `aegis-updates` prefix.
+    pub next: Vec<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct PlanNode {
+    pub node: NodeName,
+    pub status: NodeStatus,
+    pub step: Option<Step>,
+    pub for_ms: u64,
+    pub class: Option<Class>,
+    pub detail: Option<String>,
+    pub in_hand: bool,
+    pub version: Option<String>,
+    pub digest: Option<Digest>,
+    pub healthy: Option<bool>,
+    pub target: Option<Binary>,
+    pub rollback_target: Option<Binary>,
+    /// What the data checks found.
+    #[serde(default)]
+    pub data_notes: Vec<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub enum PlanStatus {
+    Pending,
+    InProgress,
+    Paused,
+    RollingBack,
+    Completed,
+    Failed,
+    RolledBack,
+    Cancelled,
+}
+
+/// A node's current step while it is being updated, and otherwise its state or outcome in the plan.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub enum NodeStatus {
+    Pending,
+    Staging,
+    Staged,
+    Granted,
+    Draining,
+    Drained,
+    Flushing,
+    BackingUp,
+    Swapping,
+    Restarting,
+    Verifying,
+    Rejoining,
+    Soaking,
+    Updated,
+    Failed,
+    RollingBack,
+    RolledBack,
+    Skipped,
+    NeedsOperator,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Direction {
+    Forward,
+    Rollback,
+}
+
+/// Whether a plan has reached its point of no return: the first restart with an irreversible
+/// release.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum NoReturn {
+    Ahead,
+    Passed,
+}
+
+impl NoReturn {
+    fn of(plan: &plan::Plan) -> Option<Self> {
+        match plan.past_no_return {
+            true => Some(Self::Passed),
+            false => plan.is_irreversible().then_some(Self::Ahead),
+        }
+    }
+}
+
+impl Plan {
+    pub fn of(plan: &plan::Plan, state: &State) -> Self {
+        let release = plan.release.as_ref();
+        let nodes: Vec<_> = plan
+            .nodes
+            .iter()
+            .map(|(name, progress)| PlanNode::of(name, progress, plan, state))
+            .collect();
+        let (paused_from, quorum_lost) = match plan.status {
+            plan::Status::Paused { of, quorum_lost } => (Some(of.into()), quorum_lost),
+            _ => (None, false),
+        };
+        let versions = versions(&nodes);
+        let left = |until: u64| until.saturating_sub(state.run_ms());
+        let waits = plan.executed_wall_ms.is_none();
+        let counts: Vec<_> = approvals::given(state, plan).collect();
+        let approvals = plan.approvals.iter();
+        let approvals = approvals.filter(|approval| !waits || counts.contains(approval));
+        let (approvals_needed, approvals_missing) = lacking(plan, state);
+        Self {
+            id: plan.id,
+            version: release.map(|release| release.version.to_string()),
+            binary_url: release.map(|release| without_secrets(&release.url)),
+            sha256: release.map(|release| release.sha256),
+            created_at: rfc3339(plan.created_wall_ms),
+            status: PlanStatus::from(&plan.status),
+            node_statuses: node_statuses(plan, state, &nodes),
+            kind: plan.kind,
+            nodes,
+            asked_nodes: plan.asked_nodes.clone(),
+            strategy: plan.strategy.clone(),
+            revision: plan.revision,
+            creator: plan.creator.clone(),
+            approved_by: approvals.map(|approval| approval.by.clone()).collect(),
+            approvals_needed,
+            approvals_missing,
+            executed_at: plan.executed_wall_ms.and_then(rfc3339),
+            ended_at: plan.ended_wall_ms.and_then(rfc3339),
+            takes_back: plan.takes_back,
+            paused_from,
+            quorum_lost,
+            cancelling: plan.cancelling,
+            back_up_data: plan.backs_up_data(),
+            data_policy: plan.data.clone(),
+            rollback_data_policy: plan.rollback_data.clone(),
+            point_of_no_return: NoReturn::of(plan),
+            epoch_fence: plan.epoch_fence,
+            snapshot: plan.snapshot,
+            rollback_in_ms: plan.notice_until_run_ms.map(left),
+            returns_in_ms: plan
+                .until
+                .map(|until| until.run_ms.saturating_sub(state.run_ms())),
+            turned_for: plan.turn.as_ref().map(|turn| turn.class),
+            detail: plan.detail.clone(),
+            cost: plan.cost,
+            took_ms: plan
+                .ended_wall_ms
+                .zip(plan.executed_wall_ms)
+                .map(|(ended, executed)| ended.saturating_sub(executed)),
+            mixed: plan.status.is_final() && versions.len() > 1,
+            versions,
+            next: next(plan, state),
+        }
+    }
+}
+
+impl Plan {
+    /// Nodes that have the release ready, or run it.
+    pub fn ready_count(&self) -> usize {
+        let waits =
+            |status: &NodeStatus| matches!(status, NodeStatus::Pending | NodeStatus::Staging);
+        self.node_statuses
+            .values()
+            .filter(|status| !waits(status))
+            .count()
+    }
+
+    /// A drain has done what it is for; it goes on for as long as somebody works there.
+    pub fn is_drained(&self) -> bool {
+        let mut nodes = self.nodes.iter();
+        let lasts = self.returns_in_ms.is_some_and(|left| left > 0);
+        lasts && nodes.all(|node| node.status == NodeStatus::Drained)
+    }
+}
+
+impl PlanNode {
+    fn of(name: &NodeName, progress: &Progress, plan: &plan::Plan, state: &State) -> Self {
+        let node = state.nodes.get(name);
+        let (class, detail) = match &progress.status {
+            progress::Status::Failed { class, detail }
+            | progress::Status::NeedsOperator { class, detail } => (Some(*class), Some(detail)),
+            progress::Status::Skipped { reason } => (None, Some(reason)),
+            _ => (None, None),
+        };
+        let step = match progress.status {
+            progress::Status::Updating { step } | progress::Status::RollingBack { step } => step,
+            _ => None,
+        };
+        Self {
+            node: name.clone(),
+            status: NodeStatus::from(&progress.status),
+            step,
+            for_ms: state.run_ms().saturating_sub(progress.since_run_ms),
+            class,
+            detail: detail.cloned(),
+            in_hand: node.is_some_and(|node| node.slot.is_some()),
+            version: node.and_then(|node| node.database.version.clone()),
+            digest: node.and_then(|node| node.database.digest),
+            healthy: node.map(|node| node.database.healthy),
+            target: plan.target_of(name),
+            rollback_target: progress.rollback_target.clone(),
+            data_notes: progress.data_notes.clone(),
+        }
+    }
+}
+
+/// A pending plan has no progress yet, and lists the nodes that it would update.
+fn node_statuses(
+    plan: &plan::Plan,
+    state: &State,
+    nodes: &[PlanNode],
+) -> BTreeMap<NodeName, NodeStatus> {
+    if plan.status != plan::Status::Pending {
+        return nodes
+            .iter()
+            .map(|node| (node.node.clone(), node.status))
+            .collect();
+    }
+    let all = || state.nodes.keys().cloned().collect();
+    let names = plan.asked_nodes.clone().unwrap_or_else(all);
+    names
+        .into_iter()
+        .map(|name| (name, NodeStatus::Pending))
+        .collect()
+}
+
+/// How many approvals a plan needs that waits, and whose in particular.
+fn lacking(plan: &plan::Plan, state: &State) -> (usize, Vec<String>) {
+    match plan.status == plan::Status::Pending {
+        true => (
+            approvals::needed_for(state, plan),
+            approvals::missing(state, plan),
+        ),
+        false => (0, Vec::new()),
+    }
+}
+
+fn versions(nodes: &[PlanNode]) -> BTreeMap<String, Vec<NodeName>> {
+    let mut versions: BTreeMap<String, Vec<_>> = BTreeMap::new();
+    for node in nodes {
+        let version = node.version.clone();
+        let version = version.unwrap_or_else(|| "unknown".to_owned());
+        let known = versions.keys().find(|known| version::same(known, &version));
+        let version = known.cloned().unwrap_or(version);
+        versions.entry(version).or_default().push(node.node.clone());
+    }
+    versions
+}
+
+fn next(plan: &plan::Plan, state: &State) -> Vec<String> {
+    let id = plan.id;
+    let verbs: &[&str] = match &plan.status {
+        plan::Status::Pending if approvals::check(state, plan).is_err() => &[
+            "plan approve ID --key FILE --token-file FILE",
+            "plan cancel ID",
+        ],
+        plan::Status::Pending => &["plan execute ID", "plan cancel ID"],
+        plan::Status::InProgress | plan::Status::RollingBack => {
+            &["watch ID", "explain ID", "plan pause ID"]
+        }
+        plan::Status::Paused {
+            of: plan::Direction::Back,
+            ..
+        } => &["plan resume ID"],
+        plan::Status::Paused {
+            quorum_lost: true, ..
+        } => &[
+            "plan resume ID --forward",
+            "plan resume ID --rollback",
+            "plan cancel ID",
+        ],
+        plan::Status::Paused { .. } => &["plan resume ID", "rollback ID", "plan cancel ID"],
+        plan::Status::Completed
+        | plan::Status::Failed
+        | plan::Status::Cancelled
+        | plan::Status::RolledBack => match roll_back_plan::targets(state, plan).is_empty() {
+            // What a way back left is rolled again by its version.
+            _ if plan.leads_back() => &[],
+            true => &[],
+            false => &["rollback ID"],
+        },
+    };
+    verbs
+        .iter()
+        .filter(|verb| !(plan.past_no_return && verb.contains("rollback")))
+        .map(|verb| verb.replace("ID", &id.to_string()))
+        .collect()
+}
+
+impl From<&plan::Status> for PlanStatus {
+    fn from(status: &plan::Status) -> Self {
+        match status {
+            plan::Status::Pending => Self::Pending,
+            plan::Status::InProgress => Self::InProgress,
+            plan::Status::Paused { .. } => Self::Paused,
+            plan::Status::RollingBack => Self::RollingBack,
+            plan::Status::Completed => Self::Completed,
+            plan::Status::Failed => Self::Failed,
+            plan::Status::RolledBack => Self::RolledBack,
+            plan::Status::Cancelled => Self::Cancelled,
+        }
+    }
+}
+
+impl From<&progress::Status> for NodeStatus {
+    fn from(status: &progress::Status) -> Self {
+        match status {
+            progress::Status::Pending => Self::Pending,
+            progress::Status::Staging => Self::Staging,
+            progress::Status::Staged => Self::Staged,
+            progress::Status::Updating { step: None } => Self::Granted,
+            progress::Status::Updating { step: Some(step) } => Self::from(*step),
+            progress::Status::Updated => Self::Updated,
+            progress::Status::Failed { .. } => Self::Failed,
+            progress::Status::RollingBack { .. } => Self::RollingBack,
+            progress::Status::RolledBack => Self::RolledBack,
+            progress::Status::Skipped { .. } => Self::Skipped,
+            progress::Status::NeedsOperator { .. } => Self::NeedsOperator,
+        }
+    }
+}
+
+impl From<Step> for NodeStatus {
+    fn from(step: Step) -> Self {
+        match step {
+            Step::Staging => Self::Staging,
+            Step::Draining => Self::Draining,
+            Step::Drained => Self::Drained,
+            Step::Flushing => Self::Flushing,
+            Step::BackingUp => Self::BackingUp,
+            Step::Swapping => Self::Swapping,
+            Step::Restarting => Self::Restarting,
+            Step::Verifying => Self::Verifying,
+            Step::Rejoining => Self::Rejoining,
+            Step::Soaking => Self::Soaking,
+        }
+    }
+}
+
+impl From<plan::Direction> for Direction {
+    fn from(direction: plan::Direction) -> Self {
+        match direction {
+            plan::Direction::Forward => Self::Forward,
+            plan::Direction::Back => Self::Rollback,
+        }
+    }
+}
+
+impl From<Direction> for plan::Direction {
+    fn from(direction: Direction) -> Self {
+        match direction {
+            Direction::Forward => Self::Forward,
+            Direction::Rollback => Self::Back,
+        }
+    }
+}

@@ -1,0 +1,373 @@
+//! Requests about plans, and the answers around one: lists, previews, what a plan waits for.
+
+use std::collections::BTreeMap;
+use std::ops::Deref;
+
+use aegis_updates_core::base::base64::Base64;
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::ids::{NodeName, PlanId};
+use aegis_updates_core::decision::waiting::Wait;
+use aegis_updates_core::dry_run;
+use aegis_updates_core::fleet::label::Label;
+use aegis_updates_core::plans::deadlines::Deadlines;
+use aegis_updates_core::plans::gates::BlockedGate;
+use aegis_updates_core::plans::origins::archive_at;
+use aegis_updates_core::plans::spec::{Kind, Release};
+use aegis_updates_core::plans::strategy::Strategy;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use utoipa::ToSchema;
+
+use super::plan::{Direction, Plan, PlanNode, PlanStatus};
+use super::problem::Problem;
+use super::texts::{Lifetime, Url, Version};
+use crate::member;
+use crate::member::PreviewNode;
+
+/// A request to create a plan. Field names are compatible with Aegis's built-in updater.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct CreatePlan {
+    /// The kind of plan. To create a rollback, use `POST /plans/{id}/rollback` instead.
+    #[serde(default = "update")]
+    pub kind: Kind,
+    /// The version to roll. Required for an update.
+    #[schema(value_type = Option<Version>)]
+    pub version: Option<String>,
+    /// The release's URL. Defaults to the latest upload or roll of this version, and then to the
+    /// cluster's `release_source`.
+    #[schema(value_type = Option<Url>)]
+    pub binary_url: Option<String>,
+    /// The release's SHA-256 digest. Defaults to its entry in the `SHA256SUMS` file next to it.
+    #[schema(value_type = Option<Digest>)]
+    pub sha256: Option<String>,
+    /// The digest of the archive that contains the binary, if `sha256` is the digest of the binary
+    /// itself.
+    #[schema(value_type = Option<Digest>)]
+    pub archive_sha256: Option<String>,
+    /// Copy each node's data directory before the update, and restore the copy on rollback. Use
+    /// this if the release changes the data format. A signed release declares this in its metadata.
+    #[serde(default)]
+    pub back_up_data: bool,
+    /// The release changes the data irreversibly. Without a data-directory copy, the plan cannot be
+    /// rolled back once a node has started the release.
+    #[serde(default)]
+    pub irreversible: bool,
+    /// The nodes to act on. Defaults to every node that is registered when the plan is executed.
+    #[schema(value_type = Option<Vec<NodeName>>)]
+    pub nodes: Option<Vec<String>>,
+    /// Select the nodes of this scope instead of `nodes`.
+    pub scope: Option<NodeName>,
+    /// Restrict the selection to nodes that currently have all of these labels.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub labels: Vec<Label>,
+    /// The maximum duration of a drain, such as `2h`.
+    #[schema(value_type = Option<Lifetime>)]
+    pub ttl: Option<String>,
+    /// The update strategy. Omitted fields use their defaults, and each kind of invalid value has
+    /// its own error code.
+    #[schema(value_type = Option<Strategy>)]
+    pub strategy: Option<Value>,
+    /// Data models in which a loss does not stop the plan, such as `vault`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub accept_loss: Vec<String>,
+    /// Skip the rehearsal of the binary on a copy of the data.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub skip_rehearsal: bool,
+    /// End the plan after the rehearsal. It is then `Cancelled`, or `Failed` if data would be lost.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub rehearse_only: bool,
+}
+
+const fn update() -> Kind {
+    Kind::Update
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Execute {
+    #[schema(value_type = PlanId)]
+    pub plan_id: String,
+    /// The expected plan revision. The request fails if the plan has changed since.
+    pub revision: Option<u64>,
+    /// The `basis` from a preview. The request fails if the nodes, or the binaries they run, have
+    /// changed since.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub basis: Option<Digest>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Resume {
+    pub direction: Option<Direction>,
+}
+
+/// Changes to a plan. Omitted fields are left unchanged.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct EditPlan {
+    #[schema(value_type = Option<Deadlines>)]
+    pub deadlines: Option<Value>,
+    /// Another URL for the same file. Hosts that are still downloading it start again from this
+    /// URL.
+    #[schema(value_type = Option<Url>)]
+    pub binary_url: Option<String>,
+    /// The digest of a different file. Allowed only before the plan is executed. The caller becomes
+    /// the plan's author.
+    #[schema(value_type = Option<Digest>)]
+    pub sha256: Option<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Revisions {
+    /// The current revision. Control actions such as pause and resume also increment it.
+    pub revision: u64,
+    /// The last ten edits, oldest first. The journal records all edits.
+    pub edits: Vec<Edit>,
+    pub stale_ms: Option<u64>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Edit {
+    /// The plan's revision after the edit.
+    pub revision: u64,
+    pub by: String,
+    pub reason: Option<String>,
+    pub at: Option<String>,
+    /// The changes, such as `verify 2m → 10m`.
+    pub changes: Vec<String>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Approve {
+    /// The plan revision that the approver reviewed.
+    pub revision: u64,
+    /// The signature of the `statement` from `GET /plans/{id}/approvals`, made with the key of the
+    /// caller's token.
+    pub signature: Base64,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RollBack {
+    /// The nodes to roll back, for a plan that has ended. Defaults to all of its nodes.
+    #[schema(value_type = Option<Vec<NodeName>>)]
+    pub nodes: Option<Vec<String>>,
+    /// Data models in which a loss does not stop the plan, such as `vault`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub accept_loss: Vec<String>,
+    /// Skip the rehearsal of the binary on a copy of the data.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub skip_rehearsal: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ShownPlan {
+    pub plan: Plan,
+    /// Null after a linearizable read.
+    pub stale_ms: Option<u64>,
+}
+
+/// The result of a committed write to a plan. If the plan cannot be read back, `plan` contains only
+/// its `id`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct PlanWritten {
+    #[schema(value_type = Object)]
+    pub plan: Written,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(untagged)]
+pub enum Written {
+    Whole(Box<Plan>),
+    Named { id: PlanId },
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Plans {
+    /// The plans, newest first.
+    pub plans: Vec<Plan>,
+    pub next_cursor: Option<PlanId>,
+    pub stale_ms: Option<u64>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct PlanNodes {
+    pub nodes: Vec<PlanNode>,
+    pub stale_ms: Option<u64>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Explanation {
+    pub plan: PlanId,
+    pub status: PlanStatus,
+    pub detail: Option<String>,
+    /// What an active plan is waiting for, and anything else in the cluster that needs an operator.
+    /// Empty if there is nothing to wait for.
+    pub waits: Vec<ExplainedWait>,
+    pub stale_ms: Option<u64>,
+}
+
+/// A wait, with the deprecated fields that older clients read.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ExplainedWait {
+    #[serde(flatten)]
+    pub wait: Wait,
+    /// When the wait started, on the cluster's `run_ms` clock. Use `for_ms`.
+    #[schema(deprecated)]
+    pub since_ms: Option<u64>,
+    /// When `next` happens, on the cluster's `run_ms` clock. Use `left_ms`.
+    #[schema(deprecated)]
+    pub until_ms: Option<u64>,
+    /// The first three commands of `help`.
+    #[serde(default)]
+    #[schema(deprecated, required = true)]
+    pub commands: Vec<String>,
+}
+
+impl ExplainedWait {
+    pub fn new(wait: Wait, run_ms: u64) -> Self {
+        let commands = wait.help.iter().take(3).map(|help| help.command.clone());
+        Self {
+            since_ms: wait.for_ms.map(|for_ms| run_ms.saturating_sub(for_ms)),
+            until_ms: wait.left_ms.map(|left_ms| run_ms.saturating_add(left_ms)),
+            commands: commands.collect(),
+            wait,
+        }
+    }
+}
+
+impl Deref for ExplainedWait {
+    type Target = Wait;
+
+    fn deref(&self) -> &Wait {
+        &self.wait
+    }
+}
+
+/// What would happen if the plan were executed now.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct Preview {
+    /// The groups of nodes, in the order in which they would be updated.
+    pub waves: Vec<Vec<PreviewNode>>,
+    pub handoff_to: Option<NodeName>,
+    pub min_available: usize,
+    /// The estimated duration of the plan.
+    pub takes_ms: u64,
+    /// Warnings about individual nodes to review before executing the plan.
+    pub cautions: Vec<String>,
+    /// The release's digest. To create exactly the previewed plan, send it with `archive_sha256`.
+    pub sha256: Option<Digest>,
+    pub archive_sha256: Option<Digest>,
+    pub blocked: Vec<BlockedGate>,
+    /// The same list as `blocked`.
+    #[serde(default)]
+    #[schema(deprecated, required = true)]
+    pub red: Vec<BlockedGate>,
+    pub ready: bool,
+    /// A digest of the state that the preview is based on, for `POST /execute`. Null until every
+    /// selected node has reported what it runs.
+    pub basis: Option<Digest>,
+    pub refused: Option<Problem>,
+}
+
+impl CreatePlan {
+    /// For all nodes; nothing more is said.
+    pub const fn of(kind: Kind) -> Self {
+        Self {
+            kind,
+            version: None,
+            binary_url: None,
+            sha256: None,
+            archive_sha256: None,
+            back_up_data: false,
+            irreversible: false,
+            accept_loss: Vec::new(),
+            skip_rehearsal: false,
+            rehearse_only: false,
+            nodes: None,
+            scope: None,
+            labels: Vec::new(),
+            ttl: None,
+            strategy: None,
+        }
+    }
+}
+
+impl Written {
+    pub fn id(&self) -> PlanId {
+        match self {
+            Self::Whole(plan) => plan.id,
+            Self::Named { id } => *id,
+        }
+    }
+}
+
+impl Preview {
+    pub fn of(
+        preview: member::Preview,
+        release: Option<&Release>,
+        refused: Option<Problem>,
+    ) -> Self {
+        let mut nodes = preview.waves.iter().flatten();
+        let is_had = nodes.all(|node| node.artifact_error.is_none());
+        Self {
+            waves: preview.waves,
+            handoff_to: preview.handoff_to,
+            min_available: preview.min_available,
+            takes_ms: preview.takes_ms,
+            cautions: preview.cautions,
+            sha256: release.map(|release| release.sha256),
+            archive_sha256: release.and_then(|release| archive_at(&release.url)),
+            ready: preview.blocked.is_empty() && refused.is_none() && is_had,
+            red: preview.blocked.clone(),
+            blocked: preview.blocked,
+            basis: preview.basis,
+            refused,
+        }
+    }
+}
+
+/// The results of simulating a plan against the current cluster state, with one run per failure
+/// scenario.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Simulated {
+    pub played: Vec<Played>,
+    /// A warning if a scope's rollback setting overrides the plan's strategy.
+    #[serde(default)]
+    pub caution: Option<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Played {
+    /// A description of the simulated scenario, such as the loss of a host during its restart.
+    pub when: String,
+    /// The plan's final status. `Paused` means that it needs an operator.
+    pub status: PlanStatus,
+    /// The number of nodes on each version at the end of the run.
+    pub runs: BTreeMap<String, usize>,
+    /// The maximum number of nodes that were out of rotation at once.
+    pub away_most: u32,
+    pub took_ms: u64,
+    pub detail: Option<String>,
+}
+
+impl From<dry_run::Played> for Played {
+    fn from(played: dry_run::Played) -> Self {
+        Self {
+            when: played.wrong.told().to_owned(),
+            status: PlanStatus::from(&played.status),
+            runs: played.runs,
+            away_most: played.away_most,
+            took_ms: played.took_ms,
+            detail: played.detail,
+        }
+    }
+}
+
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub struct Restorable {
+    /// The nodes that would be rolled back, each with the name of its database backup.
+    pub backups: BTreeMap<NodeName, String>,
+}

@@ -1,0 +1,44 @@
+//! When releases are rolled by themselves, and what that says of one of them.
+
+use std::collections::BTreeSet;
+
+use aegis_updates_core::plans::window::Window;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::texts::Version;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ActivationPolicy {
+    /// The update window in which the newest signed release is rolled automatically. Null disables
+    /// automatic rolls.
+    pub window: Option<Window>,
+    /// The cohorts that this cluster belongs to. Releases restricted to them are also rolled
+    /// automatically.
+    #[serde(default)]
+    #[schema(value_type = Vec<String>)]
+    pub cohorts: BTreeSet<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ShownPolicy {
+    pub activation: ActivationPolicy,
+    /// The URL of the trusted repository, whose signature a release needs. Null if no repository is
+    /// trusted.
+    pub repository: Option<String>,
+    /// The number of approvals that an update needs from people other than its author. A scope may
+    /// require more.
+    pub approvals: usize,
+    /// The origins from which releases may be fetched.
+    pub url_allow: Vec<String>,
+    pub stale_ms: Option<u64>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Evaluate {
+    /// The version of a signed release.
+    #[schema(value_type = Version)]
+    pub version: String,
+}

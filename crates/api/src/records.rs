@@ -1,0 +1,43 @@
+//! What people decided in a cluster, for a backup and for the new cluster that takes it over.
+
+use aegis_updates_core::base::base64::Base64;
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::ids::SnapshotId;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Records {
+    pub cluster: String,
+    pub at: Option<String>,
+    /// The newest state snapshot, if it matches this cluster state exactly.
+    pub snapshot: Option<SnapshotId>,
+    pub epoch: u64,
+    pub rows: Vec<Row>,
+}
+
+/// One row of the cluster state in its stored format, which later releases can also read.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Row {
+    pub key: String,
+    pub value: Base64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Restore {
+    /// The ID of the cluster that the backup was taken from.
+    pub cluster: String,
+    #[serde(deserialize_with = "super::snapshots::epoch")]
+    pub epoch: u64,
+    pub rows: Vec<Row>,
+}
+
+impl Records {
+    pub fn digest(&self) -> Digest {
+        let rows = self.rows.iter();
+        let rows = rows.map(|row| (row.key.clone().into_bytes(), row.value.as_bytes().to_vec()));
+        aegis_updates_core::state_machine::image::digest_of(rows.collect())
+    }
+}

@@ -1,0 +1,195 @@
+//! Scopes: groups of nodes, what runs on them, and who approves there.
+
+use std::collections::BTreeSet;
+
+use aegis_updates_core::base::failure::Class;
+use aegis_updates_core::base::ids::{NodeName, PlanId};
+use aegis_updates_core::base::text::few;
+use aegis_updates_core::plans::plan;
+use aegis_updates_core::plans::plan::Plan;
+use aegis_updates_core::plans::progress::Status;
+use aegis_updates_core::scopes;
+use aegis_updates_core::scopes::RollbackPreference;
+use aegis_updates_core::state_machine::standing::{Residency, Standing, Transition, decisive};
+use aegis_updates_core::state_machine::state::State;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::journal::Record;
+
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct KeepScope {
+    #[schema(value_type = Vec<NodeName>)]
+    pub nodes: BTreeSet<NodeName>,
+    /// The IDs of the approvers' tokens, each of which needs a key. All of them must approve an
+    /// update in this scope, and no other token can.
+    #[serde(default)]
+    #[schema(value_type = Vec<String>)]
+    pub approvers: BTreeSet<String>,
+    /// The scope's rollback setting. If omitted, each plan's strategy applies.
+    #[serde(default)]
+    pub rollback: Option<RollbackPreference>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Scopes {
+    pub scopes: Vec<Scope>,
+    pub stale_ms: Option<u64>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ShownScope {
+    pub scope: Scope,
+    pub stale_ms: Option<u64>,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct Partitions {
+    /// The scope's most recently executed update. Null if there is none.
+    pub plan: Option<PlanId>,
+    /// The journal records of hosts becoming unreachable or reachable again during that update,
+    /// newest first.
+    pub records: Vec<Record>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Scope {
+    pub name: NodeName,
+    pub kind: ScopeKind,
+    pub nodes: BTreeSet<NodeName>,
+    pub approvers: BTreeSet<String>,
+    /// The scope's rollback setting. Null if each plan's strategy applies.
+    pub rollback: Option<RollbackPreference>,
+    /// The versions that the scope's nodes run.
+    pub versions: BTreeSet<String>,
+    pub residency: Residency,
+    pub transition: Transition,
+    /// The latest update of the scope's nodes.
+    pub plan: Option<PlanId>,
+    /// The pending updates that include any of the scope's nodes.
+    #[serde(default)]
+    pub waiting: Vec<PlanId>,
+    /// The most recently executed update.
+    pub begun: Option<PlanId>,
+    /// Why `plan` failed, is rolling back or was rolled back.
+    pub failure: Option<Class>,
+    /// Whether `plan` is a hard fork, so that updated nodes must not communicate with nodes on an
+    /// older release.
+    pub partition_required: bool,
+}
+
+/// The kind of scope, derived from its approvers and nodes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum ScopeKind {
+    /// A single node that uses the cluster's approval rule.
+    Node,
+    /// A group, zone or tenant that uses the cluster's approval rule.
+    Context,
+    /// Nodes with a single owner, who must approve updates.
+    Authority,
+    /// Nodes with several participants, all of whom must approve updates.
+    ManagedQuorum,
+}
+
+impl Scope {
+    pub fn of(scope: &scopes::Scope, state: &State) -> Self {
+        let scopes::Scope {
+            name,
+            nodes,
+            approvers,
+            rollback,
+        } = scope;
+        let Standing {
+            residency,
+            transition,
+        } = Standing::of(state, nodes);
+        let (_, update) = decisive(state, nodes);
+        let updates = || {
+            state.plans.values().filter(|plan| {
+                let names = plan.asked_nodes.as_ref();
+                plan.is_update() && names.is_none_or(|names| !names.is_disjoint(nodes))
+            })
+        };
+        let waiting = updates().filter(|plan| plan.status == plan::Status::Pending);
+        let begun = updates().filter_map(|plan| Some((plan.executed_wall_ms?, plan.id)));
+        let there = nodes.iter().filter_map(|name| state.nodes.get(name));
+        Self {
+            name: name.clone(),
+            kind: match (approvers.len(), nodes.len()) {
+                (0, 1) => ScopeKind::Node,
+                (0, _) => ScopeKind::Context,
+                (1, _) => ScopeKind::Authority,
+                _ => ScopeKind::ManagedQuorum,
+            },
+            partition_required: update.is_some_and(|plan| plan.strategy.hard_fork),
+            nodes: nodes.clone(),
+            approvers: approvers.clone(),
+            rollback: *rollback,
+            versions: there
+                .filter_map(|node| node.database.version.clone())
+                .collect(),
+            residency,
+            transition,
+            plan: update.map(|plan| plan.id),
+            waiting: waiting.map(|plan| plan.id).collect(),
+            begun: begun.max().map(|(_, id)| id),
+            failure: update.and_then(|plan| failure(state, plan)),
+        }
+    }
+
+    /// The update that an approval is for, or why nobody can say. Nobody signs what was guessed.
+    pub fn to_approve(&self) -> Result<PlanId, String> {
+        let name = &self.name;
+        match self.waiting[..] {
+            [only] => Ok(only),
+            [] => Err(format!("scope {name} has no pending update")),
+            _ => {
+                let several: Vec<String> = self.waiting.iter().map(PlanId::to_string).collect();
+                Err(format!(
+                    "scope {name} has several pending updates ({}); choose one with `aegis-updates plan approve PLAN --key FILE`",
+                    few(&several)
+                ))
+            }
+        }
+    }
+
+    pub fn newest_begun(&self) -> Result<PlanId, String> {
+        let none = || format!("no update has started on the nodes of scope {}", self.name);
+        self.begun.ok_or_else(none)
+    }
+
+    /// That a plan with these nodes may be taken back in this scope's name. Whoever names a scope means no other node.
+    pub fn check_own<'a>(
+        &self,
+        id: PlanId,
+        nodes: impl Iterator<Item = &'a NodeName>,
+    ) -> Result<(), String> {
+        let others = nodes.filter(|node| !self.nodes.contains(node));
+        let others: Vec<&str> = others.map(NodeName::as_str).collect();
+        if others.is_empty() {
+            return Ok(());
+        }
+        Err(format!(
+            "the latest update of scope {} is {id}, which also includes {}\n  to roll back the whole plan, run `aegis-updates rollback {id}`",
+            self.name,
+            few(&others)
+        ))
+    }
+}
+
+fn failure(state: &State, plan: &Plan) -> Option<Class> {
+    let of_a_node = || {
+        plan.nodes.values().find_map(|node| match node.status {
+            Status::Failed { class, .. } | Status::NeedsOperator { class, .. } => Some(class),
+            _ => None,
+        })
+    };
+    let revoked = || {
+        let known = state.quarantine.get(&plan.release.as_ref()?.sha256)?;
+        known.is_revoked().then_some(Class::ReleaseRevoked)
+    };
+    let turned = plan.turn.as_ref().map(|turn| turn.class);
+    turned.or_else(of_a_node).or_else(revoked)
+}

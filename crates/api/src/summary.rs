@@ -1,0 +1,489 @@
+//! The cluster at one look: a verdict, a word a node, what is waited for, and how the newest update is undone.
+
+use std::collections::BTreeSet;
+
+use aegis_updates_core::base::duration::told;
+use aegis_updates_core::base::ids::{NodeName, PlanId};
+use aegis_updates_core::decision::waiting;
+use aegis_updates_core::decision::waiting::{Wait, WaitKind};
+use aegis_updates_core::journal::record::who;
+use aegis_updates_core::journal::words::because;
+use aegis_updates_core::plans::plan::{Plan, Scope, Status};
+use aegis_updates_core::plans::progress;
+use aegis_updates_core::plans::spec::Kind;
+use aegis_updates_core::state_machine::commands::plan::roll_back_plan::{
+    newest_update, still_on, targets,
+};
+use aegis_updates_core::state_machine::restart::version_of;
+use aegis_updates_core::state_machine::state::State;
+use aegis_updates_core::state_machine::{held, no_return};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::nodes::{Hosts, Node};
+use super::plan::PlanStatus;
+use crate::member::Reading;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Summary {
+    pub cluster: String,
+    pub verdict: Verdict,
+    /// One-line explanation of the verdict.
+    pub headline: String,
+    /// Progress of the active plan, or of the first one if several are active.
+    pub progress: Option<HowFar>,
+    /// The other active plans.
+    #[serde(default)]
+    pub beside: Vec<PlanId>,
+    pub nodes: Vec<NodeState>,
+    /// Conditions that block a plan or need an operator, most urgent first.
+    pub waits: Vec<Wait>,
+    pub newest_update: Option<NewestUpdate>,
+    /// A later update that failed before it restarted any node.
+    pub not_begun: Option<NotBegun>,
+    pub stale_ms: Option<u64>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Verdict {
+    Ok,
+    Updating,
+    Restarting,
+    /// A node is drained for host maintenance.
+    Maintenance,
+    GoingBack,
+    /// A condition needs an operator.
+    Attention,
+    /// A newly elected leader has not yet received a report from every daemon.
+    Starting,
+    NoQuorum,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct HowFar {
+    pub plan: PlanId,
+    pub done: usize,
+    pub total: usize,
+    /// Estimated time remaining, based on the finished nodes or, at first, on the preview.
+    pub left_ms: Option<u64>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct NodeState {
+    pub node: NodeName,
+    pub version: Option<String>,
+    /// The node's current activity, as display text.
+    pub doing: String,
+    /// Whether the node is in rotation, as last reported. Null if its daemon is unreachable.
+    pub in_balancer: Option<bool>,
+    pub for_ms: Option<u64>,
+    /// Time until the activity ends, in milliseconds. Null if it has no fixed duration.
+    pub left_ms: Option<u64>,
+}
+
+/// The most recent update that took a node out of rotation.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct NewestUpdate {
+    pub plan: PlanId,
+    pub status: PlanStatus,
+    pub from: String,
+    pub to: String,
+    pub by: String,
+    pub detail: Option<String>,
+    /// Milliseconds since the update, or its rollback, ended. Null while it is in progress.
+    pub ended_ms_ago: Option<u64>,
+    /// The nodes that `rollback` would roll back now.
+    pub back: Vec<NodeName>,
+    /// Whether the update changed the data irreversibly, so that `rollback` is refused.
+    #[serde(default)]
+    pub past_no_return: bool,
+    /// Estimated duration of a rollback, in milliseconds.
+    pub back_takes_ms: u64,
+    /// Why the release that a rollback would restore was revoked. Null if it was not.
+    #[serde(default)]
+    pub back_to_revoked: Option<String>,
+    /// The nodes in `back` whose data would be restored too. Newer writes are set aside.
+    pub gives_up_writes_on: Vec<NodeName>,
+    /// The plan that rolled back the update, or is rolling it back.
+    pub taken_back_by: Option<PlanId>,
+    /// Whether the release is quarantined. It cannot be rolled until it is unquarantined.
+    pub in_quarantine: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct NotBegun {
+    pub plan: PlanId,
+    pub to: String,
+    pub why: String,
+    pub ended_ms_ago: u64,
+}
+
+/// Who still reads of it then has forgotten it.
+const TOLD_FOR_MS: u64 = 24 * 3_600_000;
+
+/// What a summary is made of besides the state.
+pub struct Seen {
+    pub cluster: String,
+    pub hosts: Hosts,
+    pub waits: Vec<Wait>,
+    pub has_leader: bool,
+    /// Why another member gave no answer.
+    pub lost: Option<String>,
+    pub wall_ms: u64,
+}
+
+impl Summary {
+    pub fn of(reading: &Reading, mut seen: Seen) -> Self {
+        let state = &*reading.state;
+        if !seen.has_leader {
+            let silent = seen.hosts.iter().filter(|(_, host)| !host.reachable);
+            let silent: Vec<&str> = silent.map(|(name, _)| name.as_str()).collect();
+            seen.waits = vec![waiting::no_quorum(&silent, seen.lost.as_deref())];
+        }
+        let nodes: Vec<NodeState> = state
+            .nodes
+            .values()
+            .map(|node| NodeState::of(&Node::of(node, &seen.hosts, state), &seen.hosts, state))
+            .collect();
+        let verdict = verdict(state, &seen);
+        Self {
+            verdict,
+            headline: headline(verdict, state, &seen, &nodes),
+            progress: state.live_plan().map(|plan| HowFar::of(plan, state)),
+            beside: state.live_plan_ids().into_iter().skip(1).collect(),
+            nodes,
+            newest_update: newest_update(state)
+                .map(|plan| NewestUpdate::of(plan, state, seen.wall_ms)),
+            not_begun: NotBegun::of(state, seen.wall_ms),
+            cluster: seen.cluster,
+            waits: seen.waits,
+            stale_ms: reading.stale_ms,
+        }
+    }
+}
+
+impl Summary {
+    /// The plan that takes the newest update back just now, or has done so: nothing more is to be asked for.
+    pub fn way_back(&self) -> Option<PlanId> {
+        let update = self.newest_update.as_ref()?;
+        let at_work = self.progress.map(|progress| progress.plan);
+        let taking = update.taken_back_by;
+        taking.filter(|taking| update.back.is_empty() || at_work == Some(*taking))
+    }
+}
+
+fn verdict(state: &State, seen: &Seen) -> Verdict {
+    // A plan that waits for one of its hosts says so itself, and pauses when that lasts. A drain waits for nobody.
+    let waits = |plan: &&Plan| plan.status == Status::InProgress && plan.kind != Kind::Drain;
+    let waiting = state.live_plan().filter(waits);
+    let is_awaited = |wait: &Wait| {
+        let mut hosts = waiting.iter().flat_map(|plan| plan.nodes.keys());
+        wait.code == "daemon_silent"
+            && hosts.any(|host| wait.subject.as_deref() == Some(host.as_str()))
+    };
+    let needs_person = |wait: &Wait| wait.kind == WaitKind::NeedsPerson && !is_awaited(wait);
+    let heard = seen.hosts.values().all(|host| host.reachable);
+    match state.live_plan() {
+        _ if !seen.has_leader => Verdict::NoQuorum,
+        _ if seen.waits.iter().any(needs_person) => Verdict::Attention,
+        Some(plan) if plan.status == Status::RollingBack => Verdict::GoingBack,
+        Some(plan) => match plan.kind {
+            Kind::Update => Verdict::Updating,
+            Kind::Restart => Verdict::Restarting,
+            Kind::Drain => Verdict::Maintenance,
+            Kind::Rollback => Verdict::GoingBack,
+        },
+        None if heard => Verdict::Ok,
+        None => Verdict::Starting,
+    }
+}
+
+fn headline(verdict: Verdict, state: &State, seen: &Seen, nodes: &[NodeState]) -> String {
+    let count = nodes.len();
+    let answer = seen.hosts.values().filter(|host| host.reachable).count();
+    match verdict {
+        Verdict::NoQuorum => {
+            format!("{answer} of {count} daemons are reachable; the databases are not affected")
+        }
+        Verdict::Starting => {
+            format!("{answer} of {count} daemons have reported; check again in a few seconds")
+        }
+        Verdict::Attention => seen.waits.first().map_or_else(String::new, with_age),
+        Verdict::Maintenance => {
+            let plan = state.live_plan();
+            plan.map_or_else(String::new, |plan| {
+                let names: Vec<&str> = plan.nodes.keys().map(NodeName::as_str).collect();
+                format!("{}{}", names.join(", "), because(&plan.detail))
+            })
+        }
+        Verdict::Updating | Verdict::Restarting | Verdict::GoingBack => {
+            let told = |plan: &Plan| match plan.cancelling {
+                true => format!("{} is being cancelled", way(plan, nodes)),
+                false => way(plan, nodes),
+            };
+            let live: Vec<&Plan> = state.live_plans().collect();
+            match live[..] {
+                [plan] => told(plan),
+                _ => {
+                    let each = live.iter().map(|plan| {
+                        let HowFar { done, total, .. } = HowFar::of(plan, state);
+                        format!("{}: {}, {done} of {total}", plan.id, told(plan))
+                    });
+                    each.collect::<Vec<_>>().join("; ")
+                }
+            }
+        }
+        Verdict::Ok => {
+            let versions: BTreeSet<_> = nodes.iter().filter_map(|n| n.version.as_deref()).collect();
+            let versions: Vec<_> = versions.into_iter().collect();
+            match count {
+                1 => format!("1 node on {}", versions.join(", ")),
+                _ => format!("{count} nodes on {}", versions.join(", ")),
+            }
+        }
+    }
+}
+
+fn with_age(wait: &Wait) -> String {
+    let age = wait.for_ms.filter(|for_ms| *for_ms >= 1_000);
+    let age = age.map(|for_ms| format!(" (for {})", told(for_ms)));
+    format!("{}{}", wait.detail, age.unwrap_or_default())
+}
+
+/// From where to where the plan leads now. Before its nodes have told where they come from, what they run counts.
+fn way(plan: &Plan, nodes: &[NodeState]) -> String {
+    let to = waiting::to(plan);
+    if plan.kind == Kind::Restart {
+        let names: Vec<&str> = plan.nodes.keys().map(NodeName::as_str).collect();
+        return match names.len() {
+            ..=5 => format!("{}, on {to}", names.join(", ")),
+            many => format!("{many} nodes, on {to}"),
+        };
+    }
+    let others = nodes.iter().filter_map(|node| node.version.as_deref());
+    let others: BTreeSet<&str> = others.filter(|version| **version != to).collect();
+    let mut said = plan
+        .nodes
+        .values()
+        .filter_map(|node| node.rollback_target.as_ref());
+    let from = match said.next() {
+        Some(_) => waiting::from(plan),
+        None => others.into_iter().collect::<Vec<_>>().join(" and "),
+    };
+    match plan.status == Status::RollingBack {
+        true => format!("{to} → {from}"),
+        false => format!("{from} → {to}"),
+    }
+}
+
+impl HowFar {
+    fn of(plan: &Plan, state: &State) -> Self {
+        let back = plan.status == Status::RollingBack;
+        let is_done = |node: &&progress::Progress| match back {
+            true => node.status == progress::Status::RolledBack,
+            false => node.status == progress::Status::Updated,
+        };
+        // No other node is taken then.
+        let ends = back || plan.cancelling;
+        let moved = plan.nodes.values().filter(|node| node.permitted || !ends);
+        let total = moved.count();
+        let done: Vec<_> = plan.nodes.values().filter(is_done).collect();
+        let newest = done.iter().map(|node| node.since_run_ms).max();
+        let began = plan.cost.began_run_ms;
+        let first = || {
+            let takes = plan.strategy.takes(total, &plan.strategy.deadlines).0;
+            let since = began.map_or(0, |began| state.run_ms().saturating_sub(began));
+            (!ends).then(|| takes.saturating_sub(since))
+        };
+        let is_held = !back && held::told_to_wait(state, plan).is_err();
+        let left_ms = newest.zip(began).and_then(|(newest, began)| {
+            let each = newest.checked_sub(began)? / done.len() as u64;
+            let since = state.run_ms().saturating_sub(newest);
+            let left = each * total.saturating_sub(done.len()) as u64;
+            // A node that takes longer than those before it tells nothing of the rest.
+            (since < each).then(|| left.saturating_sub(since))
+        });
+        Self {
+            plan: plan.id,
+            done: done.len(),
+            total,
+            left_ms: match done.is_empty() {
+                true => first(),
+                false => left_ms,
+            }
+            .filter(|left| *left > 0 && !is_held),
+        }
+    }
+}
+
+impl NodeState {
+    fn of(node: &Node, hosts: &Hosts, state: &State) -> Self {
+        let (doing, for_ms) = in_plan(node, state).unwrap_or_else(|| by_itself(node, hosts, state));
+        let left_ms = stays_for(node, state).filter(|_| node.reachable);
+        let doing = match objection(node, hosts, state) {
+            Some(what) => format!("serving, but {what}"),
+            None => doing.to_owned(),
+        };
+        // A database that does not answer says no version, and its file has one all the same.
+        let installed = || version_of(state, node.digest.or(node.installed)?);
+        let version = restarted(node, state).or_else(|| node.version.clone());
+        Self {
+            node: node.node.clone(),
+            version: version.or_else(installed),
+            doing,
+            in_balancer: node.ready.map(|ready| ready && node.drained != Some(true)),
+            for_ms,
+            left_ms,
+        }
+    }
+}
+
+/// How long it is still drained, or watched after its update.
+fn stays_for(node: &Node, state: &State) -> Option<u64> {
+    let plan = state.live_plan_of(&node.node)?;
+    let progress = plan.nodes.get(&node.node)?;
+    let progress::Status::Updating { step: Some(step) } = progress.status else {
+        return None;
+    };
+    match step {
+        progress::Step::Drained => plan.until?.run_ms.checked_sub(state.run_ms()),
+        progress::Step::Soaking => {
+            let since = state.run_ms().saturating_sub(progress.since_run_ms);
+            plan.strategy.deadlines.soak.0.checked_sub(since)
+        }
+        _ => None,
+    }
+}
+
+/// What a plan has just started there, before the host says so.
+fn restarted(node: &Node, state: &State) -> Option<String> {
+    let plan = state.live_plan_of(&node.node)?;
+    let progress = plan.nodes.get(&node.node)?;
+    let (step, binary) = match &progress.status {
+        progress::Status::Updating { step } => (step, plan.target_of(&node.node)),
+        progress::Status::RollingBack { step } => (step, progress.rollback_target.clone()),
+        _ => return None,
+    };
+    let is_started = *step > Some(progress::Step::Restarting);
+    binary.filter(|_| is_started).map(|binary| binary.version)
+}
+
+/// What the live plan has its host do.
+fn in_plan(node: &Node, state: &State) -> Option<(&'static str, Option<u64>)> {
+    let progress = state.live_plan_of(&node.node)?.nodes.get(&node.node)?;
+    let step = match &progress.status {
+        progress::Status::Updating { step } | progress::Status::RollingBack { step } => *step,
+        progress::Status::Staging => Some(progress::Step::Staging),
+        _ => return None,
+    };
+    let for_ms = state.run_ms().saturating_sub(progress.since_run_ms);
+    node.reachable.then(|| (waiting::doing(step), Some(for_ms)))
+}
+
+/// What its own file asks for and does not hold, while the new release is watched there.
+fn objection<'a>(node: &Node, hosts: &'a Hosts, state: &State) -> Option<&'a str> {
+    let progress = state.live_plan_of(&node.node)?.nodes.get(&node.node)?;
+    let step = Some(progress::Step::Soaking);
+    let soaks =
+        matches!(&progress.status, progress::Status::Updating { step: now } if *now == step);
+    let sample = hosts.get(&node.node).filter(|_| soaks)?.sample.as_ref()?;
+    // `explain` has the rest.
+    sample.remarks.trouble.as_deref()?.split(": ").next()
+}
+
+fn by_itself(node: &Node, hosts: &Hosts, state: &State) -> (&'static str, Option<u64>) {
+    let host = hosts.get(&node.node);
+    let progress = state
+        .live_plan_of(&node.node)
+        .and_then(|plan| plan.nodes.get(&node.node));
+    let was_away = progress.is_some_and(|progress| progress.away_since_run_ms.is_some());
+    let silent_for = host.and_then(|host| host.silent_for_ms);
+    match node.healthy {
+        None if host.and_then(|host| host.age_ms).is_none() && silent_for.is_some() => {
+            ("no report yet", None)
+        }
+        None => match host.and_then(|host| host.probed) {
+            Some(true) if was_away => ("out of rotation; daemon unreachable", silent_for),
+            Some(true) => ("serving; daemon unreachable", silent_for),
+            Some(false) => ("not serving; daemon unreachable", silent_for),
+            None => ("daemon unreachable", silent_for),
+        },
+        Some(false) => ("unhealthy", host.and_then(|host| host.unhealthy_for_ms)),
+        Some(true) if node.drained == Some(true) || node.ready == Some(false) => {
+            ("out of rotation", None)
+        }
+        Some(true) => ("serving", None),
+    }
+}
+
+impl NotBegun {
+    fn of(state: &State, wall_ms: u64) -> Option<Self> {
+        let plan = state.plans.values().next_back()?;
+        let began = plan.nodes.values().any(|node| node.permitted);
+        if !plan.is_update() || plan.status != Status::Failed || began {
+            return None;
+        }
+        let ended_ms_ago = wall_ms.saturating_sub(plan.ended_wall_ms?);
+        (ended_ms_ago < TOLD_FOR_MS).then(|| Self {
+            plan: plan.id,
+            to: waiting::to(plan),
+            why: plan.detail.clone().unwrap_or_default(),
+            ended_ms_ago,
+        })
+    }
+}
+
+impl NewestUpdate {
+    fn of(plan: &Plan, state: &State, wall_ms: u64) -> Self {
+        // A rollback that was refused in its rehearsal has changed nothing.
+        let was_refused = |other: &Plan| {
+            other.status == Status::Failed && other.nodes.values().all(|node| !node.permitted)
+        };
+        let took_back = |other: &&Plan| other.takes_back == Some(plan.id) && !was_refused(other);
+        let taken_back_by = state.plans.values().rev().find(took_back);
+        let turned = matches!(plan.status, Status::RollingBack | Status::RolledBack);
+        let back: Vec<NodeName> = targets(state, plan).into_keys().collect();
+        let is_restored = taken_back_by.is_some_and(|back| back.status == Status::Completed)
+            && still_on(state, plan).is_empty();
+        let past_no_return = no_return::check(state, plan).is_err() && !is_restored;
+        let strategy = &plan.strategy;
+        let written = plan.written_since(&Scope::All).into_iter();
+        let written = written.filter(|name| back.contains(name)).cloned();
+        let mut before = targets(state, plan).into_values();
+        let revoked = before.find_map(|binary| {
+            let known = state.quarantine.get(&binary.digest);
+            known.filter(|known| known.is_revoked())
+        });
+        Self {
+            back_to_revoked: revoked.map(ToString::to_string),
+            past_no_return,
+            gives_up_writes_on: written.collect(),
+            plan: plan.id,
+            status: PlanStatus::from(&plan.status),
+            from: waiting::from(plan),
+            to: waiting::to(plan),
+            by: who(&plan.creator).to_owned(),
+            detail: taken_back_by
+                .and_then(|plan| plan.detail.clone())
+                .or_else(|| plan.detail.clone()),
+            ended_ms_ago: taken_back_by
+                .filter(|_| !past_no_return)
+                .unwrap_or(plan)
+                .ended_wall_ms
+                .map(|ended| wall_ms.saturating_sub(ended)),
+            back_takes_ms: strategy
+                .takes(back.len(), &strategy.deadlines.for_rollback())
+                .0,
+            back,
+            taken_back_by: taken_back_by
+                .map(|plan| plan.id)
+                .or(turned.then_some(plan.id)),
+            in_quarantine: plan
+                .release
+                .as_ref()
+                .and_then(|release| state.quarantine.get(&release.sha256))
+                .is_some_and(|known| !known.is_revoked()),
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! Tokens, without their secrets, and who asks. A secret is in one answer only: the one to the request that made it.
+
+use std::fmt;
+
+use aegis_updates_core::access::principal::{Principal, Role};
+use aegis_updates_core::access::token;
+use aegis_updates_core::access::token::Permission;
+use aegis_updates_core::base::base64::Base64;
+use aegis_updates_core::base::ids::NodeName;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::texts::Lifetime;
+use super::when::rfc3339;
+
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct CreateToken {
+    /// The token's ID. Defaults to a random ID.
+    #[schema(value_type = Option<NodeName>)]
+    pub id: Option<String>,
+    #[schema(value_type = Role)]
+    pub role: String,
+    #[schema(value_type = Option<Lifetime>)]
+    pub ttl: Option<String>,
+    /// The holder's Ed25519 or ECDSA P-256 public key in X.509 format, used to verify approvals.
+    pub key: Option<Base64>,
+}
+
+/// The lifetime of a new secret.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Lasting {
+    #[schema(value_type = Option<Lifetime>)]
+    pub ttl: Option<String>,
+}
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct TokenMade {
+    #[schema(value_type = NodeName)]
+    pub id: String,
+    /// The token's secret, which is returned only once. Null if the request repeats an earlier one.
+    pub secret: Option<String>,
+    pub replayed: bool,
+    pub expires_at: Option<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Tokens {
+    pub tokens: Vec<Token>,
+    pub stale_ms: Option<u64>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Token {
+    pub id: String,
+    pub grants: Grants,
+    pub role: Option<Role>,
+    pub expires_at: Option<String>,
+    pub revoked: bool,
+    pub valid: bool,
+    /// Whether the token has a public key for approvals.
+    pub signs: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Grants {
+    Role,
+    Join,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Whoami {
+    pub principal: String,
+    pub role: Role,
+    pub kind: PrincipalKind,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum PrincipalKind {
+    Token,
+    Host,
+    Member,
+}
+
+impl Token {
+    pub fn of(token: &token::Token, now_wall_ms: u64) -> Self {
+        let (grants, role) = match token.grants {
+            Permission::Role(role) => (Grants::Role, Some(role)),
+            Permission::Join => (Grants::Join, None),
+        };
+        Self {
+            id: token.id.clone(),
+            grants,
+            role,
+            expires_at: rfc3339(token.expires_wall_ms),
+            revoked: token.revoked,
+            valid: token.is_valid_at(now_wall_ms),
+            signs: token.key.is_some(),
+        }
+    }
+}
+
+impl From<&Principal> for Whoami {
+    fn from(principal: &Principal) -> Self {
+        Self {
+            principal: principal.to_string(),
+            role: principal.role(),
+            kind: match principal {
+                Principal::Token { .. } => PrincipalKind::Token,
+                Principal::Host { .. } => PrincipalKind::Host,
+                Principal::Member { .. } => PrincipalKind::Member,
+            },
+        }
+    }
+}
+
+impl fmt::Debug for TokenMade {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "TokenMade({})", self.id)
+    }
+}

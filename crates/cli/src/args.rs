@@ -1,0 +1,274 @@
+//! The top level of the command line: global flags and the list of commands.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+use aegis_updates_api::member::Consistency;
+use aegis_updates_core::base::duration::Millis;
+use clap::error::ErrorKind;
+use clap::{ArgAction, Args, FromArgMatches as _, Parser, Subcommand, ValueEnum};
+
+use super::help::{self, Detail};
+use crate::commands::{
+    admin, cache, cluster, journal, node, plan, policy, release, roll, scope, snapshot, token, top,
+};
+
+/// Rolling updates for clustered databases
+#[derive(Debug, Parser)]
+#[command(name = "aegis-updates", version, disable_help_flag = true)]
+pub struct Cli {
+    #[command(flatten)]
+    pub globals: Globals,
+    /// Print help: -h for a summary, --help for details, --help-all for every option
+    #[arg(short, long, global = true, action = ArgAction::Help, help_heading = "Global options")]
+    help: Option<bool>,
+    #[command(subcommand)]
+    pub verb: Verb,
+}
+
+#[derive(Debug, Clone, Default, Args)]
+#[command(next_help_heading = "Global options")]
+pub struct Globals {
+    /// Daemon to contact: https://HOST:PORT or unix:PATH. Repeat for failover [default: the local control socket]
+    #[arg(
+        long,
+        global = true,
+        value_name = "URL",
+        env = "AEGIS_UPDATES_ENDPOINT",
+        hide_env_values = true,
+        value_delimiter = ','
+    )]
+    pub endpoint: Vec<String>,
+    /// Context to use from ~/.config/aegis-updates/cli.toml
+    #[arg(
+        long,
+        global = true,
+        value_name = "NAME",
+        env = "AEGIS_UPDATES_CONTEXT",
+        hide_env_values = true,
+        hide = true
+    )]
+    pub context: Option<String>,
+    /// File that contains the access token
+    #[arg(
+        long,
+        global = true,
+        value_name = "FILE",
+        env = "AEGIS_UPDATES_TOKEN_FILE",
+        hide_env_values = true
+    )]
+    pub token_file: Option<PathBuf>,
+    /// Output format
+    #[arg(
+        short,
+        long,
+        global = true,
+        value_name = "FORMAT",
+        value_enum,
+        default_value_t
+    )]
+    pub output: Format,
+    /// Read consistency [default: linearizable, or local if there is no leader]
+    #[arg(long, global = true, value_name = "LEVEL", value_enum, hide = true)]
+    pub consistency: Option<Consistency>,
+    /// Time to wait for a response or a plan [default: 10s for a response, no limit for a plan]
+    #[arg(long, global = true, value_name = "DURATION")]
+    pub timeout: Option<Millis>,
+    /// Skip the confirmation prompt
+    #[arg(long, global = true)]
+    pub yes: bool,
+    /// Reason to record in the journal
+    #[arg(long, global = true, value_name = "TEXT")]
+    pub reason: Option<String>,
+    /// Key that makes it safe to repeat this command within 24 hours
+    #[arg(long, global = true, value_name = "KEY", hide = true)]
+    pub idempotency_key: Option<String>,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
+pub enum Format {
+    #[default]
+    Table,
+    Json,
+    Yaml,
+    Name,
+}
+
+impl Cli {
+    /// Parses this process's arguments. Prints the help or a usage error, and exits, if they ask for that.
+    pub fn read() -> Self {
+        let given = std::env::args_os().collect::<Vec<_>>();
+        let all = given.iter().any(|word| word == "--help-all");
+        let words = given.into_iter().map(|word| match word == "--help-all" {
+            true => "--help".into(),
+            false => word,
+        });
+        let detail = if all { Detail::All } else { Detail::Common };
+        Self::parse_words(words.collect(), detail).unwrap_or_else(|error| error.exit())
+    }
+
+    /// Parses a command line. A group without a command, such as `journal`, runs its `list`.
+    pub fn parse_words(mut words: Vec<OsString>, detail: Detail) -> Result<Self, clap::Error> {
+        let command = help::command(detail);
+        let matches = command.clone().try_get_matches_from(&words);
+        let matches = matches.or_else(|error| match error.kind() {
+            ErrorKind::MissingSubcommand | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
+                words.push("list".into());
+                command.try_get_matches_from(&words).map_err(|_| error)
+            }
+            _ => Err(error),
+        });
+        Self::from_arg_matches(&matches?)
+    }
+}
+
+#[derive(Debug, Subcommand)]
+pub enum Verb {
+    #[command(flatten)]
+    Roll(roll::Verbs),
+    #[command(flatten)]
+    Top(top::Verbs),
+    #[command(flatten)]
+    Plan(plan::Verbs),
+    #[command(flatten)]
+    Node(node::Verbs),
+    #[command(flatten)]
+    Release(release::Verbs),
+    #[command(flatten)]
+    Policy(policy::Verbs),
+    #[command(flatten)]
+    Snapshot(snapshot::Verbs),
+    #[command(flatten)]
+    Scope(scope::Verbs),
+    #[command(flatten)]
+    Cache(cache::Verbs),
+    #[command(flatten)]
+    Admin(admin::Verbs),
+    #[command(flatten)]
+    Cluster(cluster::Verbs),
+    #[command(flatten)]
+    Token(token::Verbs),
+    #[command(flatten)]
+    Journal(journal::Verbs),
+    /// Check or print the daemon's configuration
+    #[command(subcommand)]
+    Config(ConfigVerb),
+    /// Detect the database on this host and write a configuration for it
+    ///
+    /// The database is not touched. The node stays observe-only until `node arm`.
+    Adopt {
+        /// Configuration file to write
+        #[arg(long, value_name = "FILE", default_value = DEFAULT_CONFIG)]
+        config: PathBuf,
+        /// Port of the database. Required if several run on this host
+        #[arg(long)]
+        port: Option<u16>,
+        /// Node name [default: the database's --node-id, or the host name]
+        #[arg(long)]
+        name: Option<String>,
+    },
+    /// Check this host for problems and suggest fixes
+    Doctor {
+        /// Configuration file
+        #[arg(long, value_name = "FILE", default_value = DEFAULT_CONFIG)]
+        config: PathBuf,
+    },
+    /// Run the daemon
+    Serve(ServeArgs),
+    /// Run the built-in supervisor. Started by the daemon
+    #[command(hide = true)]
+    RunDatabase {
+        /// Configuration file
+        #[arg(long, value_name = "FILE", default_value = DEFAULT_CONFIG)]
+        config: PathBuf,
+        /// Detach from the parent process
+        #[arg(long)]
+        detach: bool,
+        /// Stop the database on SIGTERM, as the first process of a container should
+        #[arg(long, conflicts_with = "detach")]
+        foreground: bool,
+    },
+    /// Run one privileged job of the data checks. Started by the daemon
+    #[command(hide = true)]
+    DataHelper {
+        /// Configuration file
+        #[arg(long, value_name = "FILE", default_value = DEFAULT_CONFIG)]
+        config: PathBuf,
+        /// The file that describes the job
+        job: PathBuf,
+        /// Set inside the rehearsal's namespaces
+        #[arg(long)]
+        isolated: bool,
+    },
+    /// Print a shell completion script
+    Completions {
+        /// Shell to print the script for
+        shell: clap_complete::Shell,
+    },
+}
+
+/// Default path of the daemon's configuration file.
+pub const DEFAULT_CONFIG: &str = "/etc/aegis-updates/config.toml";
+
+#[derive(Debug, Args)]
+pub struct ServeArgs {
+    /// Configuration file
+    #[arg(long, value_name = "FILE", default_value = DEFAULT_CONFIG)]
+    pub config: PathBuf,
+    /// Join a cluster with the token in this file, unless this host is already a member
+    #[arg(long, value_name = "FILE")]
+    pub join: Option<PathBuf>,
+    /// Create a single-node cluster for development and print its admin token, unless this host is already a member
+    #[arg(long, conflicts_with = "join")]
+    pub dev: bool,
+    /// Override `node.data_dir`
+    #[arg(long, value_name = "DIRECTORY")]
+    pub data_dir: Option<PathBuf>,
+    /// Override `listen.api`
+    #[arg(long, value_name = "IP:PORT")]
+    pub listen: Option<std::net::SocketAddr>,
+    /// Allow the API to listen on a non-loopback address without TLS
+    #[arg(long)]
+    pub insecure_plaintext: bool,
+}
+
+#[derive(Debug, Subcommand)]
+pub enum ConfigVerb {
+    /// Validate the configuration file and its environment overrides
+    Check {
+        /// Configuration file
+        #[arg(long, value_name = "FILE", default_value = DEFAULT_CONFIG)]
+        config: PathBuf,
+    },
+    /// Print an example configuration that documents every key
+    Example,
+    /// Print the effective configuration, including defaults and environment overrides
+    Show {
+        /// Configuration file
+        #[arg(long, value_name = "FILE", default_value = DEFAULT_CONFIG)]
+        config: PathBuf,
+    },
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn group_without_command_runs_list() {
+        let of = |words: &str| {
+            let words = words.split(' ').map(OsString::from);
+            Cli::parse_words(words.collect(), Detail::Common).map(|cli| format!("{:?}", cli.verb))
+        };
+        for noun in [
+            "journal", "plan", "node", "release", "snapshot", "scope", "token",
+        ] {
+            let whole = of(&format!("aegis-updates {noun} list")).unwrap();
+            assert_eq!(of(&format!("aegis-updates {noun}")).unwrap(), whole);
+            assert_eq!(of(&format!("aegis-updates {noun} --yes")).unwrap(), whole);
+        }
+        assert!(of("aegis-updates").is_err());
+        assert!(of("aegis-updates cluster").is_err());
+        assert!(of("aegis-updates plan show").is_err());
+    }
+}

@@ -1,0 +1,185 @@
+//! Administrators and epochs: who is who in this cluster, and since when.
+
+use std::path::PathBuf;
+
+use aegis_updates_api as api;
+use aegis_updates_api::epochs::{Advance, Epochs, ReplaceAdmin};
+use aegis_updates_core::access::replacement::{Replacement, statement};
+use aegis_updates_core::base::base64::Base64;
+use aegis_updates_host::trust::keys;
+use clap::Subcommand;
+
+use crate::exit::{Exit, Failure};
+use crate::output::term::{data, note};
+use crate::output::{Column, columns, confirm};
+use crate::{Done, Session, output};
+
+#[derive(Debug, Subcommand)]
+pub enum Verbs {
+    /// Replace an administrator with the signatures of a majority of approvers
+    #[command(subcommand)]
+    Admin(AdminVerb),
+    /// Show the current epochs, or advance the identity epoch
+    #[command(subcommand)]
+    Epoch(EpochVerb),
+}
+
+#[derive(Debug, Subcommand)]
+pub enum AdminVerb {
+    /// Sign an administrator's replacement as an approver, and print the signature
+    Sign {
+        /// ID of the admin token to revoke
+        old: String,
+        /// ID of the existing admin token that replaces it
+        #[arg(long = "with", value_name = "NEW")]
+        new: String,
+        /// Your private key, which must match your token's public key
+        #[arg(long, value_name = "FILE")]
+        key: PathBuf,
+        /// Identity epoch at which the replacement takes effect [default: immediately]
+        ///
+        /// See `aegis-updates epoch show` and `aegis-updates epoch advance`.
+        #[arg(long, value_name = "EPOCH")]
+        at_epoch: Option<u64>,
+    },
+    /// Replace an administrator with the signatures of a majority of approvers
+    ///
+    /// Revokes OLD and undoes its token changes of the last 7 days. OLD does not have to consent.
+    Replace {
+        /// ID of the admin token to revoke
+        old: String,
+        /// ID of the existing admin token that replaces it
+        #[arg(long = "with", value_name = "NEW")]
+        new: String,
+        /// Signature printed by `admin sign`. Repeat for each approver
+        #[arg(long = "signature", value_name = "SIGNATURE", required = true)]
+        signatures: Vec<Base64>,
+        /// Identity epoch that the approvers passed to `admin sign`, if any
+        #[arg(long, value_name = "EPOCH")]
+        at_epoch: Option<u64>,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub enum EpochVerb {
+    /// Show the current identity and snapshot epochs
+    Show,
+    /// Start the next identity epoch
+    ///
+    /// Invalidates operations that were started in the current identity epoch and have not
+    /// finished. Administrator replacements that are scheduled for the new epoch take effect.
+    Advance,
+}
+
+const EPOCHS: &[Column<Epochs>] = columns![Epochs:
+    "cluster" cluster, "identity epoch" identity, "snapshot epoch" snapshot,
+    "administrators" administrators, "scheduled replacements" replacements as waiting,
+];
+
+fn waiting(replacements: &[Replacement]) -> String {
+    let told = |one: &Replacement| format!("{} with {} at epoch {}", one.old, one.new, one.epoch);
+    output::cell(&replacements.iter().map(told).collect::<Vec<_>>())
+}
+
+pub async fn run(session: &Session, verbs: Verbs) -> Done {
+    let client = &session.client;
+    let epochs: Epochs = client.get_confirmed("/epochs").await?;
+    match verbs {
+        Verbs::Admin(AdminVerb::Sign {
+            old,
+            new,
+            key,
+            at_epoch,
+        }) => {
+            check(&epochs, &old, at_epoch)?;
+            let cluster = &epochs.cluster;
+            let flag = at_epoch.map_or_else(String::new, |epoch| format!(" --at-epoch {epoch}"));
+            let when =
+                at_epoch.map_or_else(String::new, |epoch| format!(" at identity epoch {epoch}"));
+            let question =
+                format!("Sign the replacement of {old} with {new} in cluster {cluster}{when}?");
+            confirm::agree(session, &question)?;
+            let message = statement(cluster, &old, &new, epochs.replaced, at_epoch);
+            let signature = keys::signature(&key, message.as_bytes()).await;
+            data(&Base64::from(signature.map_err(Failure::usage)?).to_string());
+            note!(
+                "once a majority of the approvers have signed, submit every signature with \
+                 `aegis-updates admin replace {old} --with {new}{flag} --signature SIGNATURE`"
+            );
+        }
+        Verbs::Admin(AdminVerb::Replace {
+            old,
+            new,
+            signatures,
+            at_epoch,
+        }) => {
+            replace(
+                session,
+                ReplaceAdmin {
+                    old,
+                    new,
+                    signatures,
+                    at_epoch,
+                },
+                epochs.identity,
+            )
+            .await?;
+        }
+        Verbs::Epoch(EpochVerb::Show) => {
+            output::fields(session.globals.output, &epochs, &epochs, EPOCHS);
+        }
+        Verbs::Epoch(EpochVerb::Advance) => {
+            let from = epochs.identity;
+            client
+                .post::<api::Done>("/epochs/identity", &Advance { from })
+                .await?;
+            note!("advanced to identity epoch {}", from + 1);
+            for due in epochs
+                .replacements
+                .iter()
+                .filter(|one| one.epoch == from + 1)
+            {
+                note!("replaced administrator {} with {}", due.old, due.new);
+            }
+        }
+    }
+    Ok(Exit::Reached)
+}
+
+/// Before anybody signs what cannot be meant.
+fn check(epochs: &Epochs, old: &String, at_epoch: Option<u64>) -> Result<(), Failure> {
+    // Whoever is to go may have revoked the other one.
+    if !epochs.administrators.contains(old) {
+        let known = epochs.administrators.join(", ");
+        let what = format!("`{old}` is not an administrator (administrators: {known})");
+        return Err(Failure::usage(what));
+    }
+    if let Some(past) = at_epoch.filter(|at| *at <= epochs.identity) {
+        let now = epochs.identity;
+        let what = format!(
+            "identity epoch {past} has already started (current epoch: {now}); pass a later epoch, \
+             or omit `--at-epoch` for an immediate replacement"
+        );
+        return Err(Failure::usage(what));
+    }
+    Ok(())
+}
+
+async fn replace(session: &Session, body: ReplaceAdmin, epoch: u64) -> Result<(), Failure> {
+    let (client, old, new) = (&session.client, &body.old, &body.new);
+    client
+        .post::<api::Done>("/admins/replacements", &body)
+        .await?;
+    if let Some(later) = body.at_epoch.filter(|at| *at > epoch) {
+        note!("{old} remains an administrator until identity epoch {later} (current: {epoch})");
+        note!("to start the next epoch, run `aegis-updates epoch advance`");
+        note!(
+            "the epoch also advances when a member, an administrator or the trusted root changes"
+        );
+        return Ok(());
+    }
+    note!("replaced administrator {old} with {new}");
+    note!("tokens that {old} created in the last 7 days are revoked");
+    note!("older tokens remain valid; review them with `aegis-updates token list`");
+    Ok(())
+}

@@ -1,0 +1,161 @@
+//! Somebody else's yes to a plan: given here, and waited for.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::time::Duration;
+
+use aegis_updates_api::client::Refused;
+use aegis_updates_api::cluster::Cluster;
+use aegis_updates_api::plan::{Plan, PlanStatus};
+use aegis_updates_api::plans::{Approve, PlanWritten, ShownPlan, Written};
+use aegis_updates_api::summary::Summary;
+use aegis_updates_core::plans::approval::statement;
+use aegis_updates_core::plans::spec::Release;
+use aegis_updates_host::trust::keys;
+use tokio::time::sleep;
+
+use crate::exit::{Exit, Failure};
+use crate::output::confirm;
+use crate::output::term::note;
+use crate::{Done, Session};
+
+/// Between two looks.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// Shows what is approved, asks, and signs it on this machine.
+pub async fn approve(session: &Session, id: &str, key: &Path) -> Done {
+    let path = format!("/plans/{id}");
+    let ShownPlan { plan, .. } = session.client.get(&path).await?;
+    let Cluster { cluster, .. } = session.client.get("/cluster").await?;
+    let release = release(&plan).ok_or_else(|| {
+        Failure::usage(format!(
+            "plan {id} does not need approval: only updates can be approved"
+        ))
+    })?;
+    let nodes = match &plan.asked_nodes {
+        Some(names) => names
+            .iter()
+            .map(ToString::to_string)
+            .collect::<Vec<_>>()
+            .join(", "),
+        None => "all nodes".to_owned(),
+    };
+    let Release {
+        version,
+        url,
+        sha256,
+        ..
+    } = &release;
+    let summary: Summary = session.client.get("/summary").await?;
+    let running = summary
+        .nodes
+        .iter()
+        .filter_map(|node| node.version.as_deref());
+    let running: BTreeSet<&str> = running.collect();
+    let running = running.into_iter().collect::<Vec<_>>().join(" and ");
+    note!(
+        "{}, created by {}: {running} → {version} on {nodes}",
+        plan.id,
+        plan.creator
+    );
+    note!("  from {url}\n  sha256 {sha256}");
+    note_risks(&plan);
+    confirm::agree(session, "Approve this plan?")?;
+    let message = statement(
+        &cluster,
+        plan.id,
+        plan.revision,
+        &release,
+        plan.data_policy.as_ref(),
+    );
+    let signature = keys::signature(key, message.as_bytes());
+    let body = Approve {
+        revision: plan.revision,
+        signature: signature.await.map_err(Failure::usage)?.into(),
+    };
+    let path = format!("{path}/approvals");
+    let answer: PlanWritten = session.client.post(&path, &body).await?;
+    if let Written::Whole(plan) = answer.plan {
+        let (given, needed) = (plan.approved_by.len(), plan.approvals_needed);
+        match given < needed || !plan.approvals_missing.is_empty() {
+            true => note!("approved; the plan has {given} of {needed} required approvals"),
+            false => note!("approved; {} can now start the plan", plan.creator),
+        }
+    }
+    Ok(Exit::Reached)
+}
+
+/// Prints what an approver should know besides the release.
+fn note_risks(plan: &Plan) {
+    if plan.strategy.hard_fork {
+        note!("  hard fork: all nodes stop at once, which causes downtime");
+    }
+    if plan.point_of_no_return.is_some() {
+        note!("  irreversible: it cannot be rolled back once the first node restarts");
+    }
+    for line in plan.data_policy.iter().flat_map(|policy| policy.lines()) {
+        note!("  data checks: {line}");
+    }
+    if !plan.approved_by.is_empty() {
+        note!("  approved by {}", plan.approved_by.join(" and "));
+    }
+}
+
+fn release(plan: &Plan) -> Option<Release> {
+    let version = plan.version.as_ref()?.parse().ok()?;
+    Some(Release::plain(
+        version,
+        plan.binary_url.clone()?,
+        plan.sha256?,
+    ))
+}
+
+/// Waits until it may begin. `false`: whoever waited goes, and the plan stays.
+pub async fn awaited(
+    session: &Session,
+    id: &str,
+    refused: &Refused,
+    detach: bool,
+) -> Result<bool, Failure> {
+    note!("{}\n  {}", refused.body.error, refused.body.remedy);
+    let later = || {
+        note!(
+            "{id} is still pending. Once it is approved, start it with `aegis-updates plan execute {id}`"
+        );
+        Ok(false)
+    };
+    if detach {
+        return later();
+    }
+    note!("waiting for approval; press Ctrl-C to stop waiting and leave the plan pending");
+    let time_is_up = async {
+        match session.globals.timeout {
+            Some(timeout) => sleep(timeout.as_duration()).await,
+            None => std::future::pending().await,
+        }
+    };
+    tokio::select! {
+        approved = approved(session, id) => approved.map(|()| true),
+        () = time_is_up => later(),
+        _ = tokio::signal::ctrl_c() => later(),
+    }
+}
+
+async fn approved(session: &Session, id: &str) -> Result<(), Failure> {
+    let mut told: Vec<String> = Vec::new();
+    loop {
+        let shown: ShownPlan = session.client.get(&format!("/plans/{id}")).await?;
+        let plan = shown.plan;
+        for name in plan.approved_by.iter().filter(|name| !told.contains(name)) {
+            note!("approved by {name}");
+        }
+        // Whoever approved it may have begun it.
+        let has_all = plan.approved_by.len() >= plan.approvals_needed;
+        let has_all = has_all && plan.approvals_missing.is_empty();
+        if plan.status != PlanStatus::Pending || has_all {
+            return Ok(());
+        }
+        told = plan.approved_by;
+        sleep(PAUSE).await;
+    }
+}

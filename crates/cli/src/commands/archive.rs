@@ -1,0 +1,138 @@
+//! The cluster's backup: its records, as a snapshot proves them, and its journal. A new cluster takes the records over.
+
+use std::fs::File;
+use std::io::{self, BufRead as _, BufReader, IsTerminal as _};
+use std::path::{Path, PathBuf};
+
+use aegis_updates_api as api;
+use aegis_updates_api::records::{Records, Restore};
+use aegis_updates_api::snapshots::{ProposeSnapshot, SnapshotStatus};
+use aegis_updates_core::base::format;
+use aegis_updates_core::base::format::Versioned;
+use clap::Subcommand;
+use tempfile::NamedTempFile;
+
+use super::exported::{Head, check};
+use super::{journal, snapshot};
+use crate::Session;
+use crate::exit::Failure;
+use crate::output::term::note;
+use crate::output::{confirm, term};
+
+/// The member that is asked may have been away when the snapshot was taken.
+const TRIES: usize = 5;
+
+#[derive(Debug, Subcommand)]
+pub enum ArchiveVerb {
+    /// Write a backup of the cluster state and the journal to stdout
+    ///
+    /// The backup is not encrypted. To encrypt it, pipe it through `age` or `gpg`.
+    Backup,
+    /// Restore a cluster-state backup into a new cluster
+    ///
+    /// Use this after losing every host. Membership is not restored, so the other hosts must join
+    /// the new cluster.
+    Restore {
+        /// Backup written by `cluster backup`, or - for stdin
+        file: PathBuf,
+    },
+}
+
+pub async fn run(session: &Session, verb: ArchiveVerb) -> Result<(), Failure> {
+    match verb {
+        ArchiveVerb::Backup => backup(session).await,
+        ArchiveVerb::Restore { file } if file == Path::new("-") => {
+            let unread = |error| Failure::usage(format!("failed to read stdin: {error}"));
+            let mut copy = NamedTempFile::new().map_err(unread)?;
+            io::copy(&mut io::stdin(), &mut copy).map_err(unread)?;
+            restore(session, copy.path()).await
+        }
+        ArchiveVerb::Restore { file } => restore(session, &file).await,
+    }
+}
+
+async fn backup(session: &Session) -> Result<(), Failure> {
+    if io::stdout().is_terminal() {
+        let how = "cannot write a backup to a terminal; run `aegis-updates cluster backup > FILE`, or \
+                   `aegis-updates cluster backup | age -r KEY > FILE` to encrypt it";
+        return Err(Failure::usage(how));
+    }
+    let backup = proven(session).await?;
+    let (cluster, epoch) = (backup.cluster.clone(), backup.epoch);
+    let head = serde_json::to_string(&Versioned::new(Head { backup }));
+    let head = head.map_err(|error| Failure::usage(error.to_string()))?;
+    term::written(&head)
+        .map_err(|error| Failure::usage(format!("failed to write the backup: {error}")))?;
+    journal::export(session).await?;
+    note!(
+        "backed up cluster {cluster} at snapshot epoch {epoch}; to restore it into a new cluster, \
+         run `aegis-updates cluster restore FILE`"
+    );
+    Ok(())
+}
+
+/// The records as a majority of the members hold them.
+async fn proven(session: &Session) -> Result<Records, Failure> {
+    for _ in 0..TRIES {
+        let taken = snapshot::take(session, ProposeSnapshot::default()).await?;
+        if taken.status != SnapshotStatus::Committed {
+            let why = taken.detail.unwrap_or_else(|| "timed out".to_owned());
+            return Err(Failure::usage(format!(
+                "failed to take a state snapshot: {why}"
+            )));
+        }
+        let records: Records = session.client.get_confirmed("/records").await?;
+        if records.snapshot == Some(taken.id) {
+            return Ok(records);
+        }
+    }
+    let why = "this member's cluster state differs from the majority's; \
+               use `--endpoint` to back up from another member";
+    Err(Failure::usage(why))
+}
+
+async fn restore(session: &Session, file: &Path) -> Result<(), Failure> {
+    let backup = read(file)?;
+    let kept = backup
+        .rows
+        .iter()
+        .filter(|row| !row.key.starts_with("plan/"));
+    let body = Restore {
+        cluster: backup.cluster.clone(),
+        epoch: backup.epoch,
+        rows: kept.cloned().collect(),
+    };
+    let at = backup.at.unwrap_or_default();
+    let question = format!(
+        "Restore the state of cluster {} as of {at}?",
+        backup.cluster
+    );
+    confirm::agree(session, &question)?;
+    let api::Done { .. } = session.client.post("/records", &body).await?;
+    note!("restored the tokens, scopes, settings and trusted release repository");
+    note!("to join the other hosts, create a token for each: `aegis-updates cluster join-token`");
+    Ok(())
+}
+
+/// What is in it, if a snapshot in its journal proves that a majority held just that.
+fn read(file: &Path) -> Result<Records, Failure> {
+    let bad = |what: String| Failure::usage(format!("{}: {what}", file.display()));
+    let opened = File::open(file).map_err(|error| bad(error.to_string()))?;
+    let first = BufReader::new(opened).lines().next();
+    let first = first.transpose().map_err(|error| bad(error.to_string()))?;
+    let first = first.unwrap_or_default();
+    format::check(first.as_bytes()).map_err(|newer| bad(newer.to_string()))?;
+    let head = serde_json::from_str(&first);
+    let Head { backup } =
+        head.map_err(|_| bad("not a complete backup, or still encrypted".to_owned()))?;
+    let digest = backup.digest();
+    let export =
+        check(file, &[])?.map_err(|what| bad(format!("the backup was modified: {what}")))?;
+    match export.snapshots.iter().any(|taken| taken.records == digest) {
+        true => Ok(backup),
+        false => Err(bad(
+            "the backup was modified: its cluster state matches no state snapshot in its journal"
+                .to_owned(),
+        )),
+    }
+}

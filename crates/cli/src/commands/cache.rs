@@ -1,0 +1,129 @@
+//! Cached values: kept at the member that is asked, and taken out of service at all of them.
+
+use aegis_updates_api as api;
+use aegis_updates_api::cache::{Cached, Invalidate, Keep, path};
+use aegis_updates_core::base::base64::Base64;
+use aegis_updates_core::journal::family::Family;
+use clap::Subcommand;
+
+use super::journal::follow_family;
+use crate::exit::Exit;
+use crate::output::term::note;
+use crate::output::{Column, columns};
+use crate::{Done, Session, output};
+
+#[derive(Debug, Subcommand)]
+pub enum Verbs {
+    /// Read, write and invalidate cached values
+    #[command(subcommand)]
+    Cache(CacheVerb),
+}
+
+#[derive(Debug, Subcommand)]
+pub enum CacheVerb {
+    /// Read a value from the connected member's cache
+    ///
+    /// Exits with status 3 if the key is not cached or its value was invalidated.
+    Get {
+        /// Cache key
+        key: String,
+    },
+    /// Store a value in the connected member's cache
+    Set {
+        /// Cache key
+        key: String,
+        /// Text to store
+        value: String,
+        /// Cache epoch that the value belongs to
+        #[arg(long)]
+        epoch: u64,
+    },
+    /// Check whether a key's value from a given cache epoch is still valid
+    ///
+    /// Exits with status 3 if it was invalidated.
+    Valid {
+        /// Cache key
+        key: String,
+        /// Cache epoch of the value
+        #[arg(long)]
+        epoch: u64,
+    },
+    /// Invalidate values from before a cache epoch on every member
+    ///
+    /// An invalidation cannot be undone.
+    Invalidate {
+        /// Cache keys to invalidate
+        #[arg(required_unless_present = "all", value_name = "KEY")]
+        keys: Vec<String>,
+        /// Invalidate every key
+        #[arg(long, conflicts_with = "keys")]
+        all: bool,
+        /// Oldest cache epoch that remains valid
+        #[arg(long)]
+        epoch: u64,
+    },
+    /// Print invalidations as they happen
+    Follow,
+}
+
+const CACHED: &[Column<Cached>] = columns![Cached:
+    "key" key, "value" value as text, "epoch" epoch, "valid from epoch" floor,
+    "hit ratio" hit_ratio as percent,
+];
+
+pub async fn run(session: &Session, Verbs::Cache(verb): Verbs) -> Done {
+    let client = &session.client;
+    match verb {
+        CacheVerb::Get { key } => {
+            let answer: Cached = client.get_confirmed(&path(&key)).await?;
+            output::fields(session.globals.output, &answer, &answer, CACHED);
+            if answer.value.is_none() {
+                note!("no valid value is cached for {key} on this member");
+                return Ok(Exit::Refused);
+            }
+        }
+        CacheVerb::Set { key, value, epoch } => {
+            let body = Keep {
+                value: value.into_bytes().into(),
+                epoch,
+            };
+            let api::Done { changed } = client.put(&path(&key), &body).await?;
+            if !changed {
+                note!(
+                    "{key} was not stored: a newer value exists, or cache epoch {epoch} was invalidated"
+                );
+                return Ok(Exit::Refused);
+            }
+        }
+        CacheVerb::Valid { key, epoch } => {
+            let answer: Cached = client.get_confirmed(&path(&key)).await?;
+            let floor = answer.floor;
+            if epoch < floor {
+                note!("no: values of {key} are valid from cache epoch {floor}");
+                return Ok(Exit::Refused);
+            }
+            note!("yes: values of {key} are valid from cache epoch {floor}");
+        }
+        CacheVerb::Follow => return follow_family(session, Family::CacheInvalidated).await,
+        CacheVerb::Invalidate { keys, epoch, .. } => {
+            let body = Invalidate { keys, epoch };
+            let api::Done { changed } = client.post("/cache/invalidations", &body).await?;
+            match changed {
+                true => note!("invalidated values from before cache epoch {epoch} on every member"),
+                false => note!("no change: already invalidated"),
+            }
+        }
+    }
+    Ok(Exit::Reached)
+}
+
+fn text(value: &Option<Base64>) -> String {
+    let text = value
+        .as_ref()
+        .map(|value| String::from_utf8_lossy(value.as_bytes()));
+    text.map_or_else(|| "-".to_owned(), |text| text.into_owned())
+}
+
+fn percent(ratio: &f64) -> String {
+    format!("{:.0} %", ratio * 100.0)
+}

@@ -1,0 +1,391 @@
+//! The cluster: who leads, who votes, who may join.
+
+use std::path::{Path, PathBuf};
+
+use aegis_updates_api as api;
+use aegis_updates_api::Nothing;
+use aegis_updates_api::cluster::{
+    Cluster, Finalize, Finalized, Member, Members, Moved, OwnCa, Replace, ReplaceCa, Set, Transfer,
+};
+use aegis_updates_api::tokens::Lasting;
+use aegis_updates_core::base::duration::Millis;
+use aegis_updates_core::base::version::Supported;
+use aegis_updates_core::state_machine::commands as machine;
+use clap::{Args, Subcommand};
+
+use super::archive::{self, ArchiveVerb};
+use super::can_stop::can_stop;
+use super::hold::{self, HoldVerb};
+use crate::args::DEFAULT_CONFIG;
+use crate::exit::{Exit, Failure};
+use crate::output::term::note;
+use crate::output::{Column, columns, confirm};
+use crate::{Done, Session, output};
+
+#[derive(Debug, Subcommand)]
+pub enum Verbs {
+    /// Manage the cluster's members, settings, holds and backups
+    #[command(subcommand)]
+    Cluster(ClusterVerb),
+}
+
+#[derive(Debug, Subcommand)]
+pub enum ClusterVerb {
+    /// Create a new cluster on this host
+    ///
+    /// Run this once, on one host. Add the other hosts with `cluster join`.
+    Init {
+        /// Path to the daemon's configuration file
+        #[arg(long, default_value = DEFAULT_CONFIG, value_name = "FILE")]
+        config: PathBuf,
+        /// Use this CA certificate instead of generating a CA. Requires --ca-key
+        #[arg(long, requires = "ca_key", value_name = "FILE")]
+        ca_certificate: Option<PathBuf>,
+        /// Private key of that CA. Every voter stores a copy, to admit new hosts
+        #[arg(long, requires = "ca_certificate", value_name = "FILE")]
+        ca_key: Option<PathBuf>,
+    },
+    /// Recover the cluster from this host after permanently losing a majority
+    ///
+    /// This host becomes the only member. Stop its daemon first.
+    Recover {
+        /// Path to the daemon's configuration file
+        #[arg(long, default_value = DEFAULT_CONFIG, value_name = "FILE")]
+        config: PathBuf,
+    },
+    /// Join this host to an existing cluster
+    ///
+    /// Start the daemon after joining.
+    Join {
+        /// Path to the daemon's configuration file
+        #[arg(long, default_value = DEFAULT_CONFIG, value_name = "FILE")]
+        config: PathBuf,
+        /// File that contains a token from `cluster join-token`
+        #[arg(long, value_name = "FILE")]
+        join_token_file: PathBuf,
+    },
+    /// Show the cluster's leader, term and voters, and the connected member
+    Show,
+    /// List the members with their roles and addresses
+    Members,
+    /// Show the current leader
+    Leader,
+    /// Transfer leadership to another member
+    Transfer {
+        /// Node that becomes the leader
+        node: String,
+    },
+    /// Give the connected member the new address of another member
+    ///
+    /// If every host's address changed, run this on one host, once for each other node.
+    Moved {
+        /// Node whose address changed
+        node: String,
+        /// New address of its member listener (`listen.members`)
+        #[arg(value_name = "HOST:PORT")]
+        peer: String,
+    },
+    /// Promote a learner to voter
+    Promote {
+        /// Node to promote
+        node: String,
+    },
+    /// Demote a voter to learner
+    Demote {
+        /// Node to demote
+        node: String,
+    },
+    /// Replace a member with one that has already joined
+    Replace {
+        /// Node to remove from the cluster
+        old: String,
+        /// Node that replaces it
+        #[arg(long = "with", value_name = "NEW")]
+        new: String,
+    },
+    /// Remove a node from the cluster without affecting its database
+    Remove {
+        /// Node to remove
+        node: String,
+    },
+    /// Change the cluster's settings
+    Set(Settings),
+    /// Replace the cluster's CA without downtime
+    ///
+    /// Every voter stores the CA's private key. Remove lost or stolen hosts first.
+    RotateCa {
+        /// Use this CA certificate instead of generating a CA. Requires --ca-key
+        #[arg(long, requires = "ca_key", value_name = "FILE")]
+        ca_certificate: Option<PathBuf>,
+        /// Private key of that CA. Every voter stores a copy
+        #[arg(long, requires = "ca_certificate", value_name = "FILE")]
+        ca_key: Option<PathBuf>,
+    },
+    /// Raise the cluster version permanently
+    ///
+    /// Every member's daemon must support the new version. This cannot be undone.
+    Finalize {
+        /// Cluster version to raise to [default: newest that all members support]
+        #[arg(long, value_name = "VERSION")]
+        to: Option<u32>,
+    },
+    #[command(flatten)]
+    Hold(HoldVerb),
+    #[command(flatten)]
+    Archive(ArchiveVerb),
+    /// Check whether a host can be restarted now
+    ///
+    /// Run this before you install a new package or kernel. Exits with status 0 if the host can be
+    /// restarted, and 3 if it cannot.
+    CanStop {
+        /// Node that runs on the host
+        node: String,
+        /// Wait until the host can be restarted, or until --timeout
+        #[arg(long)]
+        wait: bool,
+    },
+    /// Create a token that lets one host join the cluster
+    JoinToken {
+        /// Lifetime of the token, such as 10m [default: 1h]
+        #[arg(long, value_name = "DURATION")]
+        ttl: Option<Millis>,
+    },
+}
+
+#[derive(Debug, Args)]
+pub struct Settings {
+    /// URL prefixes that releases may come from. Replaces the existing list
+    ///
+    /// Separate prefixes with commas, as in `https://releases.example.com/,upload://`.
+    #[arg(long, value_delimiter = ',', value_name = "URL")]
+    url_allow: Option<Vec<String>>,
+    /// URL template that `roll VERSION` downloads releases from
+    ///
+    /// For example, `https://releases.example.com/{version}/aegis-server`.
+    #[arg(long, value_name = "URL")]
+    release_source: Option<String>,
+    /// Maximum number of voters. Must be odd
+    #[arg(long, value_name = "N")]
+    max_voters: Option<usize>,
+    /// Approvals that an update needs from people other than its author (0: none)
+    #[arg(long, value_name = "N")]
+    approvals: Option<usize>,
+    /// Take a state snapshot automatically every N identity epochs (0: never)
+    #[arg(long, value_name = "N")]
+    snapshot_every: Option<u64>,
+}
+
+/// What is to be done on the host of a former member.
+fn left(node: &str) {
+    note!(
+        "removed {node} from the cluster; if its host still exists, stop the daemon on {node} and \
+         run `aegis-updates node leave` there"
+    );
+    note!(
+        "if {node} was ever a voter, it has the CA's private key; replace the CA with \
+         `aegis-updates cluster rotate-ca`"
+    );
+}
+
+const CLUSTER: &[Column<Cluster>] = columns![Cluster:
+    "cluster" cluster, "version" version, "incarnation" incarnation, "leader" leader, "term" term,
+    "voters" voters, "learners" learners, "membership changing" changing, "CA rotation" replacing_ca,
+    "active plans" live_plans, "allowed URLs" settings as origins, "required approvals" settings as approvals,
+    "connected to" asked.node, "member role" asked.role, "max supported version" asked.supports.newest,
+    "applied index" asked.applied, "quorum ack age (ms)" asked.quorum_ack_age_ms,
+    "plaintext" asked.insecure_plaintext,
+];
+const LEADER: &[Column<Cluster>] = columns![Cluster:
+    "leader" leader, "term" term,
+];
+const MEMBERS: &[Column<Member>] = columns![Member:
+    "NODE" node, "MEMBER" member, "ROLE" role, "LEADER" leads, "PEER" peer, "API" api, "ZONE" zone,
+    "MAX VERSION" supports as newest,
+];
+
+pub async fn run(session: &Session, Verbs::Cluster(verb): Verbs) -> Done {
+    let client = &session.client;
+    match verb {
+        ClusterVerb::Init { .. } | ClusterVerb::Join { .. } | ClusterVerb::Recover { .. } => {
+            let what = "this command must be run locally on the host";
+            return Err(Failure::usage(what));
+        }
+        ClusterVerb::Show => show(session, CLUSTER).await?,
+        ClusterVerb::Leader => show(session, LEADER).await?,
+        ClusterVerb::Members => {
+            let answer: Members = client.get("/cluster/members").await?;
+            output::rows(session.globals.output, &answer, &answer.members, MEMBERS);
+            output::note_age(answer.stale_ms);
+        }
+        ClusterVerb::Transfer { node } => {
+            let body = Transfer { to: node };
+            client.post::<api::Done>("/cluster/leader", &body).await?;
+            note!("transferred leadership to {}", body.to);
+        }
+        ClusterVerb::Moved { node, peer } => moved(session, &node, peer).await?,
+        ClusterVerb::Promote { node } => {
+            change(session, &node, "promote").await?;
+            note!("promoted {node} to voter");
+        }
+        ClusterVerb::Demote { node } => {
+            confirm::by_name(
+                session,
+                &format!("{node} will be demoted to learner and stop voting."),
+            )
+            .await?;
+            change(session, &node, "demote").await?;
+            note!("demoted {node} to learner");
+        }
+        ClusterVerb::Replace { old, new } => replace(session, Replace { old, new }).await?,
+        ClusterVerb::Remove { node } => {
+            confirm::by_name(
+                session,
+                &format!("{node} will be removed from the cluster."),
+            )
+            .await?;
+            let path = format!("/cluster/members/{node}");
+            client.delete::<api::Done>(&path).await?;
+            left(&node);
+        }
+        ClusterVerb::Set(settings) => set(session, settings).await?,
+        ClusterVerb::Hold(verb) => hold::run(session, verb).await?,
+        ClusterVerb::Archive(verb) => archive::run(session, verb).await?,
+        ClusterVerb::CanStop { node, wait } => return can_stop(session, &node, wait).await,
+        ClusterVerb::RotateCa {
+            ca_certificate,
+            ca_key,
+        } => rotate_ca(session, ca_certificate.zip(ca_key)).await?,
+        ClusterVerb::Finalize { to } => {
+            let what = "Raising the cluster version cannot be undone. Daemons that do not \
+                        support the new version will no longer start.";
+            confirm::by_name(session, what).await?;
+            let version = to.map(aegis_updates_core::base::version::Cluster);
+            let body = Finalize { version };
+            let raised: Finalized = client.post("/cluster/finalize", &body).await?;
+            note!("the cluster version is {}", raised.version);
+        }
+        ClusterVerb::JoinToken { ttl } => {
+            let ttl = ttl.map(|ttl| ttl.to_string());
+            let body = Lasting { ttl };
+            let made = client.post("/cluster/join-tokens", &body).await?;
+            super::token::print_secret(session, &made);
+        }
+    }
+    Ok(Exit::Reached)
+}
+
+async fn show(session: &Session, columns: &[Column<Cluster>]) -> Result<(), Failure> {
+    let answer: Cluster = session.client.get("/cluster").await?;
+    output::fields(session.globals.output, &answer, &answer, columns);
+    output::note_age(answer.stale_ms);
+    Ok(())
+}
+
+async fn set(session: &Session, settings: Settings) -> Result<(), Failure> {
+    let body = Set {
+        url_allow: settings.url_allow,
+        release_source: settings.release_source,
+        max_voters: settings.max_voters,
+        approvals: settings.approvals,
+        snapshot_every: settings.snapshot_every,
+    };
+    let path = "/cluster/settings";
+    let api::Done { changed } = session.client.post(path, &body).await?;
+    let cluster: Cluster = session.client.get("/cluster").await?;
+    let Some(now) = cluster.settings else {
+        return Ok(());
+    };
+    if !changed {
+        note!("no change: the settings already have these values");
+    }
+    if body.url_allow.is_some() {
+        note!("allowed release URLs: {}", now.url_allow.join(", "));
+    }
+    if body.max_voters.is_some() {
+        note!("maximum number of voters: {}", now.voters_max);
+    }
+    if body.release_source.is_some()
+        && let Some(source) = &now.release_source
+    {
+        note!("`aegis-updates roll VERSION` downloads releases from {source}");
+    }
+    match now.approvals {
+        _ if body.approvals.is_none() => {}
+        0 => note!("updates do not require approval"),
+        1 => note!("updates require 1 approval from someone other than their author"),
+        more => note!("updates require {more} approvals from people other than their author"),
+    }
+    match body.snapshot_every {
+        None => {}
+        Some(0) => note!("automatic state snapshots are turned off"),
+        Some(every) => {
+            note!("a state snapshot is taken at least once every {every} identity epochs")
+        }
+    }
+    Ok(())
+}
+
+async fn rotate_ca(session: &Session, own: Option<(PathBuf, PathBuf)>) -> Result<(), Failure> {
+    let read = |path: &Path| {
+        let text = std::fs::read_to_string(path);
+        text.map_err(|error| Failure::usage(format!("failed to read {}: {error}", path.display())))
+    };
+    let own = own.map(|(certificate, key)| {
+        let (certificate, key) = (read(&certificate)?, read(&key)?);
+        Ok::<_, Failure>(OwnCa { certificate, key })
+    });
+    let body = ReplaceCa {
+        ca: own.transpose()?,
+    };
+    let api::Done { changed } = session.client.post("/cluster/ca", &body).await?;
+    match changed {
+        true => note!(
+            "CA rotation started; it completes automatically once every member uses the new CA"
+        ),
+        false => note!(
+            "a CA rotation is already in progress; wait for it to finish before starting another"
+        ),
+    }
+    note!("to see which members it is waiting for, run `aegis-updates cluster show`");
+    note!(
+        "join tokens created before the rotation completes stop working; create new ones after it"
+    );
+    Ok(())
+}
+
+async fn replace(session: &Session, body: Replace) -> Result<(), Failure> {
+    let Replace { old, new } = &body;
+    let what = format!("{old} will be removed from the cluster and replaced with {new}.");
+    confirm::by_name(session, &what).await?;
+    let path = "/cluster/replacements";
+    session.client.post::<api::Done>(path, &body).await?;
+    note!("replaced {old} with {new}");
+    left(old);
+    Ok(())
+}
+
+/// Where a member is looked for from now on by the one that is asked.
+async fn moved(session: &Session, node: &str, peer: String) -> Result<(), Failure> {
+    let (path, body) = (format!("/cluster/members/{node}/address"), Moved { peer });
+    session.client.post::<api::Done>(&path, &body).await?;
+    note!("this member now connects to {node} at {}", body.peer);
+    Ok(())
+}
+
+async fn change(session: &Session, node: &str, verb: &str) -> Result<(), Failure> {
+    let path = format!("/cluster/members/{node}/{verb}");
+    session.client.post::<api::Done>(&path, &Nothing {}).await?;
+    Ok(())
+}
+
+fn origins(settings: &Option<machine::Settings>) -> String {
+    output::cell(&settings.as_ref().map(|settings| &settings.url_allow))
+}
+
+fn approvals(settings: &Option<machine::Settings>) -> String {
+    output::cell(&settings.as_ref().map(|settings| settings.approvals))
+}
+
+fn newest(supports: &Option<Supported>) -> String {
+    output::cell(&supports.map(|supports| supports.newest))
+}

@@ -1,0 +1,66 @@
+//! Adds the fields that an earlier release printed to the JSON and YAML output of `status` and `explain`.
+//!
+//! Both commands print the cluster summary. The older fields come from additional requests, and never replace a field
+//! of the summary. If one of those requests fails, the command still prints the summary.
+
+use aegis_updates_api::cluster::Cluster;
+use aegis_updates_api::nodes::Nodes;
+use aegis_updates_api::plan::Plan;
+use aegis_updates_api::plans::{ExplainedWait, Explanation};
+use aegis_updates_api::summary::Summary;
+use serde_json::{Value, json};
+
+use super::plan;
+use crate::exit::Failure;
+use crate::{Session, output};
+
+/// Returns the summary with the current `plan`, and with the fields of `node list` in each node.
+pub async fn status(session: &Session, summary: &Summary) -> Value {
+    let mut document = output::value(summary);
+    if let Ok((_, plan)) = current_plan(session).await {
+        add_missing(&mut document, json!({ "plan": plan }));
+    }
+    if let Ok(Nodes { nodes, .. }) = session.client.get("/nodes").await {
+        for node in nodes {
+            let index = summary.nodes.iter().position(|row| row.node == node.node);
+            if let Some(index) = index {
+                add_missing(&mut document["nodes"][index], output::value(&node));
+            }
+        }
+    }
+    document
+}
+
+/// Returns the summary with the fields of `plan explain` for the current plan.
+pub async fn explain(session: &Session, summary: &Summary) -> Value {
+    let mut document = output::value(summary);
+    let Ok((cluster, Some(plan))) = current_plan(session).await else {
+        return document;
+    };
+    let waits = summary.waits.iter().cloned();
+    let waits = waits.map(|wait| ExplainedWait::new(wait, cluster.run_ms));
+    let explanation = Explanation {
+        plan: plan.id,
+        status: plan.status,
+        detail: plan.detail,
+        waits: waits.collect(),
+        stale_ms: summary.stale_ms,
+    };
+    document["waits"] = output::value(&explanation.waits);
+    add_missing(&mut document, output::value(&explanation));
+    document
+}
+
+async fn current_plan(session: &Session) -> Result<(Cluster, Option<Plan>), Failure> {
+    let cluster: Cluster = session.client.get("/cluster").await?;
+    let plan = plan::current(session, &cluster).await?;
+    Ok((cluster, plan))
+}
+
+fn add_missing(target: &mut Value, source: Value) {
+    if let (Value::Object(target), Value::Object(source)) = (target, source) {
+        for (name, value) in source {
+            target.entry(name).or_insert(value);
+        }
+    }
+}

@@ -1,0 +1,153 @@
+//! One node is out of the balancer while somebody works on its host.
+
+use std::time::Duration;
+
+use aegis_updates_api::Nothing;
+use aegis_updates_api::again::given;
+use aegis_updates_api::client::Error;
+use aegis_updates_api::nodes::{ShownNode, Undrain};
+use aegis_updates_api::plan::{Plan, PlanStatus};
+use aegis_updates_api::plans::{CreatePlan, PlanWritten, Preview};
+use aegis_updates_core::base::duration::{Millis, told};
+use aegis_updates_core::plans::spec::Kind;
+use clap::Args;
+use serde_json::Value;
+use tokio::time::sleep;
+
+use super::roll::{carry_out, problems, with_cautions};
+use super::{plan, watch};
+use crate::exit::{Exit, Failure};
+use crate::options::strategy::StrategyArgs;
+use crate::output::term::note;
+use crate::{Done, Session};
+
+/// Each host speaks once a second.
+const LAP: Duration = Duration::from_millis(200);
+const SEEN_TRIES: u32 = 15;
+/// Between two tries of who waits for its turn.
+const AGAIN: Duration = Duration::from_secs(2);
+/// Another plan was quicker.
+const CONFLICT: u16 = 409;
+
+#[derive(Debug, Args)]
+pub struct DrainArgs {
+    /// Node to drain
+    node: String,
+    /// Return the node to rotation automatically after this long
+    ///
+    /// If the node is already drained, the time counts from now.
+    #[arg(long = "for", default_value = "2h", value_name = "DURATION")]
+    lasts: Millis,
+    /// Wait until the cluster can tolerate losing the node (requires --yes)
+    ///
+    /// Intended for scripts. If several hosts request a drain at once, one gets it and the others
+    /// keep waiting.
+    #[arg(long)]
+    wait: bool,
+    #[command(flatten)]
+    strategy: StrategyArgs,
+}
+
+pub async fn drain(session: &Session, args: DrainArgs) -> Done {
+    if session.globals.reason.is_none() {
+        let what = "draining a node requires `--reason TEXT`, which tells other operators why it is out of rotation";
+        return Err(Failure::usage(what));
+    }
+    let (node, lasts) = (args.node, args.lasts);
+    // A script that waits for its turn changes nothing about somebody else's.
+    if !args.wait && is_drained(session, &node).await? {
+        let path = format!("/nodes/{node}/undrain");
+        let after = Some(lasts.to_string());
+        let _: PlanWritten = session.client.post(&path, &Undrain { after }).await?;
+        note!("{node} will stay drained for another {}", told(lasts.0));
+        return Ok(Exit::Reached);
+    }
+    let body = asked(&node, lasts, given(&args.strategy));
+    let told = |preview: &Preview| previewed(preview, &node, lasts);
+    if !args.wait {
+        return carry_out(session, body, false, told).await;
+    }
+    if !session.globals.yes {
+        return Err(Failure::usage(
+            "`--wait` cannot ask for confirmation; add `--yes`",
+        ));
+    }
+    // Nobody waits for a node that there is not.
+    let _: ShownNode = session.client.get(&format!("/nodes/{node}")).await?;
+    let mut said = None;
+    loop {
+        let why = match carry_out(session, body.clone(), false, told).await {
+            Err(Failure::NotConfirmed(why)) => why,
+            Err(Failure::Client(Error::Refused(refused))) if refused.status == CONFLICT => {
+                refused.body.to_string()
+            }
+            done => return done,
+        };
+        if said.as_ref() != Some(&why) {
+            note!("waiting: {why}");
+        }
+        said = Some(why);
+        sleep(AGAIN).await;
+    }
+}
+
+/// By a plan that has not ended.
+async fn is_drained(session: &Session, node: &str) -> Result<bool, Failure> {
+    let cluster = session.client.get("/cluster").await?;
+    let current = plan::current(session, &cluster).await?;
+    let drain = current.filter(|plan| plan.kind == Kind::Drain && plan.ended_at.is_none());
+    Ok(drain.is_some_and(|plan| plan.nodes.iter().any(|one| one.node.as_str() == node)))
+}
+
+/// As the API takes it.
+pub fn asked(node: &str, lasts: Millis, strategy: Value) -> CreatePlan {
+    CreatePlan {
+        nodes: Some(vec![node.to_owned()]),
+        ttl: Some(lasts.to_string()),
+        strategy: Some(strategy),
+        ..CreatePlan::of(Kind::Drain)
+    }
+}
+
+/// What would happen, or why nothing should.
+fn previewed(preview: &Preview, node: &str, lasts: Millis) -> Result<String, String> {
+    let red = problems(preview);
+    if !red.is_empty() {
+        let why = red.join("\n  ");
+        return Err(format!("{node} cannot be drained now\n  {why}"));
+    }
+    let way = format!("Drain {node} for up to {}", told(lasts.0));
+    Ok(with_cautions(way, &preview.cautions))
+}
+
+/// Follows it until it is back.
+pub async fn undrain(session: &Session, node: &str) -> Done {
+    let path = format!("/nodes/{node}/undrain");
+    let done = watch::act(session, &path, &Nothing {}, |_| PlanStatus::Completed).await;
+    // Whoever looks next should find it where this said that it is: the leader hears of it a moment later.
+    let path = format!("/nodes/{node}");
+    for _ in 0..SEEN_TRIES {
+        let shown: ShownNode = session.client.get(&path).await?;
+        if shown.node.ready != Some(false) && shown.node.drained != Some(true) {
+            break;
+        }
+        sleep(LAP).await;
+    }
+    done
+}
+
+/// When its host is free to be worked on.
+pub fn receipt(plan: &Plan) -> Vec<String> {
+    let names: Vec<&str> = plan.nodes.iter().map(|node| node.node.as_str()).collect();
+    let (names, left) = (
+        names.join(", "),
+        told(plan.returns_in_ms.unwrap_or_default()),
+    );
+    vec![
+        format!(
+            "{names} is drained and its database is still running. You can reboot the host now."
+        ),
+        format!("It returns to rotation automatically in {left}. To return it sooner, run:"),
+        format!("    aegis-updates node undrain {names}"),
+    ]
+}

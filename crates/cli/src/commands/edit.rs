@@ -1,0 +1,162 @@
+//! `plan edit`, and `plan diff`: what was edited, or in what two plans differ.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use aegis_updates_api::again::given;
+use aegis_updates_api::plan::PlanStatus;
+use aegis_updates_api::plans::{Edit, EditPlan, PlanWritten, Revisions, ShownPlan, Written};
+use aegis_updates_core::journal::record::who;
+use clap::Args;
+use serde::Serialize;
+use serde_json::{Map, Value, json};
+
+use super::plan;
+use crate::args::Format;
+use crate::exit::{Exit, Failure};
+use crate::options::strategy::DeadlineArgs;
+use crate::output::Column;
+use crate::output::term::note;
+use crate::{Done, Session, output};
+
+#[derive(Debug, Args)]
+pub struct EditArgs {
+    /// Plan to edit [default: the active plan]
+    plan: Option<String>,
+    /// Download the same release from this URL instead
+    ///
+    /// Hosts that are still downloading start again from the new URL.
+    #[arg(long)]
+    url: Option<String>,
+    /// Switch to the file with this SHA-256 digest (pending plans only)
+    ///
+    /// You become the plan's creator.
+    #[arg(long, value_name = "DIGEST")]
+    sha256: Option<String>,
+    #[command(flatten)]
+    deadlines: DeadlineArgs,
+}
+
+#[derive(Serialize)]
+struct Differences<'a> {
+    plans: [&'a str; 2],
+    differences: &'a [Difference],
+}
+
+#[derive(Serialize)]
+struct Difference {
+    field: String,
+    first: Value,
+    second: Value,
+}
+
+const EDITS: &[Column<Edit>] = &[
+    ("REVISION", |edit| edit.revision.to_string()),
+    ("AT", |edit| output::cell(&edit.at)),
+    ("BY", |edit| who(&edit.by).to_owned()),
+    ("CHANGED", |edit| {
+        let reason = edit.reason.iter().map(|why| format!("reason: {why}"));
+        let lines: Vec<String> = edit.changes.iter().cloned().chain(reason).collect();
+        lines.join("\n")
+    }),
+];
+const DIFFERENCES: &[Column<Difference>] = &[
+    ("FIELD", |difference| difference.field.clone()),
+    ("FIRST → SECOND", from_to),
+];
+
+pub async fn edit(session: &Session, args: EditArgs) -> Done {
+    let is_given = |times: &Value| !times.as_object().is_none_or(Map::is_empty);
+    let body = EditPlan {
+        deadlines: Some(given(&args.deadlines)).filter(is_given),
+        binary_url: args.url,
+        sha256: args.sha256,
+    };
+    if body.deadlines.is_none() && body.binary_url.is_none() && body.sha256.is_none() {
+        let what =
+            "nothing to edit: specify a change, such as `--url URL` or `--verify-deadline 10m`";
+        return Err(Failure::usage(what));
+    }
+    let path = format!("/plans/{}", plan::meant(session, args.plan).await?);
+    let revisions = format!("{path}/revisions");
+    let before: Revisions = session.client.get(&revisions).await?;
+    let answer: PlanWritten = session.client.patch(&path, &body).await?;
+    // It is done, whether or not that can be read.
+    if let Ok(Revisions { edits, .. }) = session.client.get(&revisions).await {
+        match edits.last().filter(|edit| edit.revision > before.revision) {
+            Some(edit) => note!("edited: {}", edit.changes.join(", ")),
+            None => note!("no change: the plan already has these settings"),
+        }
+    }
+    match &answer.plan {
+        // `status` says little of one that waits, and whoever edited it wants to see who must approve it now.
+        Written::Whole(plan) if plan.status == PlanStatus::Pending => {
+            plan::print_written(session, &answer);
+            Ok(Exit::Reached)
+        }
+        _ => plan::afterwards(session, &answer).await,
+    }
+}
+
+pub async fn edits(session: &Session, id: &str) -> Done {
+    let path = format!("/plans/{id}/revisions");
+    let answer: Revisions = session.client.get(&path).await?;
+    match session.globals.output {
+        Format::Table if answer.edits.is_empty() => note!("{id} has not been edited"),
+        format => output::rows(format, &answer, &answer.edits, EDITS),
+    }
+    output::note_age(answer.stale_ms);
+    Ok(Exit::Reached)
+}
+
+/// Of what was asked for, not of how they went.
+pub async fn compare(session: &Session, plans: [&str; 2]) -> Done {
+    let first = asked(session, plans[0]).await?;
+    let second = asked(session, plans[1]).await?;
+    let fields: BTreeSet<&String> = first.keys().chain(second.keys()).collect();
+    let compared = fields.into_iter().map(|field| Difference {
+        field: field.clone(),
+        first: first.get(field).cloned().unwrap_or_default(),
+        second: second.get(field).cloned().unwrap_or_default(),
+    });
+    let differences: &Vec<_> = &compared.filter(|one| one.first != one.second).collect();
+    let whole = Differences { plans, differences };
+    match session.globals.output {
+        Format::Table if differences.is_empty() => {
+            note!("the plans have the same release, nodes and options")
+        }
+        format => output::rows(format, &whole, differences, DIFFERENCES),
+    }
+    Ok(Exit::Reached)
+}
+
+async fn asked(session: &Session, id: &str) -> Result<BTreeMap<String, Value>, Failure> {
+    let ShownPlan { plan, .. } = session.client.get(&format!("/plans/{id}")).await?;
+    let whole = json!({
+        "kind": plan.kind,
+        "version": plan.version,
+        "url": plan.binary_url,
+        "sha256": plan.sha256,
+        "nodes": plan.asked_nodes.map_or(json!("all"), |names| json!(names)),
+        "back_up_data": plan.back_up_data,
+        "irreversible": plan.point_of_no_return.is_some(),
+        "strategy": plan.strategy,
+    });
+    let mut fields = BTreeMap::new();
+    flatten(String::new(), whole, &mut fields);
+    Ok(fields)
+}
+
+/// By their innermost names, as flags have them.
+fn flatten(name: String, value: Value, into: &mut BTreeMap<String, Value>) {
+    match value {
+        Value::Object(inner) => inner
+            .into_iter()
+            .for_each(|(name, value)| flatten(name, value, into)),
+        value => drop(into.insert(name, value)),
+    }
+}
+
+fn from_to(difference: &Difference) -> String {
+    let Difference { first, second, .. } = difference;
+    format!("{} → {}", output::cell(first), output::cell(second))
+}

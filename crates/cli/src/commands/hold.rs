@@ -1,0 +1,77 @@
+//! Rolls on hold, for an incident or a holiday.
+
+use aegis_updates_api as api;
+use aegis_updates_api::cluster::{Hold, Holds, LetGo};
+use aegis_updates_core::base::duration::Millis;
+use aegis_updates_core::base::text::few;
+use clap::Subcommand;
+
+use crate::Session;
+use crate::exit::Failure;
+use crate::output::term::note;
+
+#[derive(Debug, Subcommand)]
+pub enum HoldVerb {
+    /// Block rolls for a period of time (requires --reason)
+    ///
+    /// Rollbacks are still allowed. The hold ends after --for, or when you run `aegis-updates
+    /// cluster release-hold`.
+    Hold {
+        /// End the hold automatically after this long, such as 2h
+        #[arg(long = "for", default_value = "8h", value_name = "DURATION")]
+        lasts: Millis,
+    },
+    /// Release your hold so that rolls can proceed
+    ReleaseHold {
+        /// Release every hold, including those of other operators
+        #[arg(long)]
+        all: bool,
+        /// Release only this operator's hold
+        #[arg(long, value_name = "NAME", conflicts_with = "all")]
+        of: Option<String>,
+    },
+}
+
+pub async fn run(session: &Session, verb: HoldVerb) -> Result<(), Failure> {
+    let client = &session.client;
+    match verb {
+        HoldVerb::Hold { lasts } => {
+            if session.globals.reason.is_none() {
+                let what = "a hold requires `--reason TEXT`, which tells other operators why rolls are blocked";
+                return Err(Failure::usage(what));
+            }
+            let ttl = lasts.to_string();
+            client.post::<api::Done>("/holds", &Hold { ttl }).await?;
+            note!(
+                "rolls are on hold for {lasts}. To end the hold sooner, run `aegis-updates cluster release-hold`"
+            );
+        }
+        HoldVerb::ReleaseHold { all, of } => release(session, all, of).await?,
+    }
+    Ok(())
+}
+
+async fn release(session: &Session, all: bool, of: Option<String>) -> Result<(), Failure> {
+    let client = &session.client;
+    let done: api::Done = match &of {
+        Some(of) => {
+            let encoded: String = of.bytes().map(|byte| format!("%{byte:02X}")).collect();
+            client.delete(&format!("/holds/{encoded}")).await?
+        }
+        None => client.post("/holds/release", &LetGo { all }).await?,
+    };
+    let Holds { holds, .. } = client.get("/holds").await?;
+    let others: Vec<&str> = holds.iter().map(|hold| hold.id.as_str()).collect();
+    match (done.changed, others.is_empty()) {
+        (true, true) => note!("hold released; rolls are allowed again"),
+        (false, true) => note!("no hold is active"),
+        (true, false) => note!("hold released; rolls are still held by {}", few(&others)),
+        (false, false) => {
+            let (of, others) = (of.unwrap_or_default(), few(&others));
+            return Err(Failure::NotConfirmed(format!(
+                "{of} has no hold; rolls are held by {others}"
+            )));
+        }
+    }
+    Ok(())
+}

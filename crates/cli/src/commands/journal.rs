@@ -1,0 +1,408 @@
+//! The audit journal: read newest first, followed as it grows, exported, and checked.
+
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use aegis_updates_api as api;
+use aegis_updates_api::client::Error;
+use aegis_updates_api::journal::{Journal, Place, PruneJournal, Record};
+use aegis_updates_api::snapshots::{Snapshot, Snapshots};
+use aegis_updates_api::when::{Moment, wall_ms};
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::duration::Millis;
+use aegis_updates_core::base::ids::{NodeName, PlanId};
+use aegis_updates_core::journal::family::Family;
+use clap::{Args, Subcommand};
+use tokio::time::sleep;
+use url::form_urlencoded;
+
+use super::exported::{Taken, check};
+use crate::args::Format;
+use crate::exit::{Exit, Failure};
+use crate::output::term::note;
+use crate::output::{records, term};
+use crate::{Done, Session, output};
+
+/// As much as the API gives at once.
+const PAGE: usize = 1_000;
+/// Between two looks for new records.
+const PAUSE: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Subcommand)]
+pub enum Verbs {
+    /// Read, export, verify and prune the audit journal
+    #[command(subcommand)]
+    Journal(JournalVerb),
+}
+
+#[derive(Debug, Subcommand)]
+pub enum JournalVerb {
+    /// List journal records, newest first
+    List(List),
+    /// Print new journal records as they are written
+    Follow {
+        #[command(flatten)]
+        about: About,
+    },
+    /// Write every record to stdout as JSON lines, oldest first
+    Export,
+    /// Check that no journal record was modified or removed
+    ///
+    /// Exits with status 3 if the check fails. Records that are missing from the end of an export
+    /// are not detected.
+    Verify {
+        /// Export to verify [default: the connected member's journal]
+        file: Option<PathBuf>,
+    },
+    /// Delete exported records from every member
+    ///
+    /// Deletes records up to the newest state snapshot that is in the export and older than --keep.
+    Prune {
+        /// Export written by `journal export`
+        file: PathBuf,
+        /// How much recent history to keep, counted back from the newest state snapshot
+        #[arg(long, default_value = "7d", value_name = "DURATION")]
+        keep: Millis,
+    },
+}
+
+#[derive(Debug, Args)]
+pub struct List {
+    #[command(flatten)]
+    about: About,
+    /// Show records since this time, such as 2h (ago) or 2026-12-19T03:00 (UTC)
+    #[arg(long, value_name = "TIME")]
+    since: Option<Moment>,
+    /// Show records up to this time, in the same format as --since
+    #[arg(long, value_name = "TIME")]
+    until: Option<Moment>,
+    /// Maximum number of records [default: 30, or 1000 with --since]
+    #[arg(long, value_name = "N")]
+    limit: Option<usize>,
+    /// Show records before this position, such as 1234.0
+    #[arg(long, value_name = "POSITION")]
+    before: Option<Place>,
+    /// Show records after this position, oldest first, with a default limit of 100
+    #[arg(long, hide = true, conflicts_with = "before", value_name = "POSITION")]
+    after: Option<Place>,
+    /// Omit per-node steps and leader changes
+    #[arg(long, conflicts_with = "all")]
+    overview: bool,
+    /// Show every record, with its position and fields
+    #[arg(short = 'v', long)]
+    all: bool,
+}
+
+#[derive(Debug, Default, Args)]
+pub struct About {
+    /// Show only records of this plan
+    #[arg(long)]
+    plan: Option<PlanId>,
+    /// Show only records of this event family
+    #[arg(long)]
+    family: Option<Family>,
+    /// Show only records of this node
+    #[arg(long)]
+    node: Option<NodeName>,
+    /// Show only actions by this person, with this token, or from this node's host
+    #[arg(long, value_name = "NAME", value_parser = named)]
+    by: Option<NodeName>,
+}
+
+/// As the list shows them, too: `host db1` and `anna@db1`.
+fn named(text: &str) -> Result<NodeName, String> {
+    let name = text.strip_prefix("host ").unwrap_or(text);
+    let name = name.split('@').next().unwrap_or(name);
+    name.parse()
+        .map_err(|_| format!("`{name}` is not a valid token or node name"))
+}
+
+/// Names and values: parameters of a request, and flags of the command that asks for the next page.
+type Words = Vec<(&'static str, String)>;
+
+pub async fn run(session: &Session, verbs: Verbs) -> Done {
+    let Verbs::Journal(verb) = verbs;
+    match verb {
+        JournalVerb::List(asked) => list(session, &asked).await,
+        JournalVerb::Follow { about } => follow(session, &about).await,
+        JournalVerb::Export => export(session).await,
+        JournalVerb::Verify { file: Some(file) } => verify(&file),
+        JournalVerb::Verify { file: None } => super::exported::verify_kept(session).await,
+        JournalVerb::Prune { file, keep } => prune(session, &file, keep).await,
+    }
+}
+
+async fn list(session: &Session, asked: &List) -> Done {
+    let format = session.globals.output;
+    let is_full = asked.all || asked.after.is_some();
+    let is_brief = format == Format::Table && !is_full;
+    let (order, more) = match asked.after {
+        Some(_) => ("oldest", "more"),
+        None => ("newest", "older"),
+    };
+    let (words, limit) = (asked.words(), asked.limit());
+    let mut journal = Journal {
+        records: Vec::new(),
+        next_cursor: asked.after.or(asked.before),
+        seen: None,
+    };
+    // A page may be short, or empty, and not the last.
+    loop {
+        let left = limit.saturating_sub(journal.records.len());
+        let mut query = words.clone();
+        query.push(("order", order.to_owned()));
+        query.push(("brief", is_brief.to_string()));
+        query.extend(asked.overview.then(|| ("overview", "true".to_owned())));
+        query.push(("limit", left.min(PAGE).to_string()));
+        let page = page(session, query, journal.next_cursor).await?;
+        journal.records.extend(page.records);
+        (journal.next_cursor, journal.seen) = (page.next_cursor, page.seen);
+        if journal.next_cursor.is_none() || journal.records.len() >= limit {
+            break;
+        }
+    }
+    match format {
+        Format::Table if is_full => records::whole(&journal.records),
+        Format::Table => term::data(&records::lines(&journal.records).join("\n")),
+        _ => output::rows(format, &journal, &journal.records, records::PLACES),
+    }
+    if format == Format::Table
+        && let Some(next) = journal.next_cursor
+    {
+        note!("for {more} records, run `{}`", asked.again(&words, next));
+    }
+    Ok(Exit::Reached)
+}
+
+async fn page(session: &Session, words: Words, after: Option<Place>) -> Result<Journal, Error> {
+    let mut query = form_urlencoded::Serializer::new(String::new());
+    query.extend_pairs(words);
+    if let Some(after) = after {
+        query.append_pair("cursor", &after.to_string());
+    }
+    let path = format!("/journal?{}", query.finish());
+    session.client.ask(&path).await
+}
+
+/// Where the journal ends now.
+pub(crate) async fn newest(session: &Session) -> Result<Option<Place>, Error> {
+    let newest = [("order", "newest"), ("limit", "1")];
+    let newest = newest.map(|(name, value)| (name, value.to_owned()));
+    Ok(page(session, newest.into(), None).await?.seen)
+}
+
+pub(crate) async fn follow_family(session: &Session, family: Family) -> Done {
+    let about = About {
+        family: Some(family),
+        ..About::default()
+    };
+    follow(session, &about).await
+}
+
+/// Until it is interrupted, or nobody reads it any more: members that are lost come back.
+async fn follow(session: &Session, about: &About) -> Done {
+    let mut seen = newest(session).await?;
+    let format = session.globals.output;
+    let mut words = about.words();
+    words.push(("brief", (format == Format::Table).to_string()));
+    let mut is_lost = false;
+    loop {
+        match page(session, words.clone(), seen).await {
+            Ok(journal) => {
+                for record in &journal.records {
+                    if let Err(error) = term::written(&told(format, record)) {
+                        return unwritten(&error);
+                    }
+                }
+                (is_lost, seen) = (false, journal.seen);
+                if journal.next_cursor.is_some() {
+                    continue;
+                }
+            }
+            Err(error) if may_pass(&error) => {
+                if !is_lost {
+                    note!("{error}; retrying");
+                }
+                is_lost = true;
+            }
+            Err(error) => return Err(error.into()),
+        }
+        sleep(PAUSE).await;
+    }
+}
+
+fn told(format: Format, record: &Record) -> String {
+    match format {
+        Format::Table => records::line(record),
+        Format::Name => record.place().to_string(),
+        Format::Json | Format::Yaml => json(record),
+    }
+}
+
+pub(crate) fn may_pass(error: &Error) -> bool {
+    match error {
+        Error::Unreachable { .. } => true,
+        Error::Refused(refused) => matches!(refused.status, 429 | 503),
+        _ => false,
+    }
+}
+
+pub(crate) async fn export(session: &Session) -> Done {
+    let (mut after, mut count) = (None, 0);
+    loop {
+        let words = vec![("limit", PAGE.to_string())];
+        let journal = page(session, words, after).await?;
+        for record in &journal.records {
+            if let Err(error) = term::written(&record.export_line()) {
+                return unwritten(&error);
+            }
+        }
+        count += journal.records.len();
+        after = journal.next_cursor;
+        if after.is_none() {
+            break;
+        }
+    }
+    note!("exported {count} records; verify them with `aegis-updates journal verify FILE`");
+    Ok(Exit::Reached)
+}
+
+/// As the API sent it: it was read from JSON, so it can be written again.
+fn json(record: &Record) -> String {
+    serde_json::to_string(record).unwrap_or_default()
+}
+
+/// Who reads may stop at any line; a full disk must not pass for a whole export.
+fn unwritten(error: &io::Error) -> Done {
+    match error.kind() {
+        ErrorKind::BrokenPipe => Ok(Exit::Reached),
+        _ => Err(Failure::usage(format!(
+            "failed to write the journal records: {error}"
+        ))),
+    }
+}
+
+fn verify(path: &Path) -> Done {
+    let export = match check(path, &[])? {
+        Ok(export) => export,
+        Err(what) => {
+            note!("{what}");
+            return Ok(Exit::Refused);
+        }
+    };
+    for Taken {
+        snapshot,
+        chain,
+        signers,
+        ..
+    } in &export.snapshots
+    {
+        term::data(&format!("state snapshot {snapshot}: journal chain {chain}"));
+        if !signers.is_empty() {
+            term::data(&format!(
+                "  signed by the first majority to agree: {}",
+                output::cell(signers)
+            ));
+        }
+    }
+    term::data(&format!(
+        "verified {} records from {} to {}: none modified or missing in between\nchain: {}",
+        export.count, export.first, export.last, export.chain
+    ));
+    note!(
+        "records missing from the end are not detected; run `aegis-updates journal verify` to \
+         compare with the chain of a member's newest record"
+    );
+    if export.signed > 0 {
+        term::data(&format!(
+            "verified {} approvals, each signed by the key that it names",
+            export.signed
+        ));
+    }
+    Ok(Exit::Reached)
+}
+
+/// Up to the newest snapshot that is old enough, and is in the export.
+async fn prune(session: &Session, path: &Path, keep: Millis) -> Done {
+    let known: Snapshots = session.client.get("/snapshots").await?;
+    let ended = |one: &Snapshot| one.ended_at.as_deref().and_then(wall_ms);
+    let newest = known.snapshots.iter().filter_map(ended).max();
+    let until = newest.unwrap_or_default().saturating_sub(keep.0);
+    let old = known.snapshots.iter();
+    let old = old.filter(|one| ended(one).is_some_and(|ended| ended <= until));
+    let chains: Vec<Digest> = old.filter_map(|one| one.chain).collect();
+    if chains.is_empty() {
+        note!("nothing to prune: no state snapshot is at least {keep} older than the newest one");
+        return Ok(Exit::Reached);
+    }
+    let export = match check(path, &chains)? {
+        Ok(export) => export,
+        Err(what) => {
+            note!("nothing was pruned because the export failed verification: {what}");
+            return Ok(Exit::Refused);
+        }
+    };
+    let Some(chain) = export.found else {
+        note!(
+            "nothing was pruned: the export contains no state snapshot that is at least {keep} \
+             older than the newest one"
+        );
+        return Ok(Exit::Refused);
+    };
+    let body = PruneJournal { chain };
+    let api::Done { changed } = session.client.post("/journal/prune", &body).await?;
+    match changed {
+        true => note!(
+            "pruned the journal; keep {}, because the members no longer have the pruned records",
+            path.display()
+        ),
+        false => note!("no change: these records were already pruned"),
+    }
+    Ok(Exit::Reached)
+}
+
+impl About {
+    fn words(&self) -> Words {
+        let plan = self.plan.map(|plan| ("plan", plan.to_string()));
+        let node = self.node.as_ref().map(|node| ("node", node.to_string()));
+        let by = self.by.as_ref().map(|name| ("by", name.to_string()));
+        let family = self.family.map(|family| ("family", output::cell(&family)));
+        [plan, node, by, family].into_iter().flatten().collect()
+    }
+}
+
+impl List {
+    /// Whoever says from when on wants no less.
+    fn limit(&self) -> usize {
+        let usual = match self.since {
+            Some(_) => PAGE,
+            None if self.after.is_some() => 100,
+            None => 30,
+        };
+        self.limit.unwrap_or(usual)
+    }
+
+    fn words(&self) -> Words {
+        let since = self.since.map(|moment| ("since", moment.to_string()));
+        let until = self.until.map(|moment| ("until", moment.to_string()));
+        let mut words = self.about.words();
+        words.extend([since, until].into_iter().flatten());
+        words
+    }
+
+    /// The command that goes on where this one ended.
+    fn again(&self, words: &Words, next: Place) -> String {
+        let flags = words
+            .iter()
+            .map(|(name, value)| format!(" --{name} {value}"));
+        let all = if self.all { " --all" } else { "" };
+        let overview = if self.overview { " --overview" } else { "" };
+        let cursor = self.after.map_or("before", |_| "after");
+        format!(
+            "aegis-updates journal list{} --limit {}{all}{overview} --{cursor} {next}",
+            flags.collect::<String>(),
+            self.limit()
+        )
+    }
+}

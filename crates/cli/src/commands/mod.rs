@@ -1,0 +1,30 @@
+//! One module per command or group: its arguments, the requests it sends and the output it prints.
+
+pub(crate) mod admin;
+pub(crate) mod approval;
+pub(crate) mod archive;
+pub(crate) mod cache;
+pub(crate) mod can_stop;
+pub(crate) mod cluster;
+pub(crate) mod compat;
+pub(crate) mod drain;
+pub(crate) mod edit;
+pub(crate) mod exported;
+pub(crate) mod hold;
+pub(crate) mod journal;
+pub(crate) mod node;
+pub(crate) mod plan;
+pub(crate) mod policy;
+pub(crate) mod preview;
+pub(crate) mod release;
+pub(crate) mod restart;
+pub mod roll;
+pub mod rollback;
+pub(crate) mod scope;
+pub(crate) mod sent;
+pub(crate) mod sign;
+pub(crate) mod snapshot;
+pub mod status;
+pub(crate) mod token;
+pub(crate) mod top;
+pub mod watch;

@@ -1,0 +1,284 @@
+//! Nodes: look at them, and the few acts that concern one.
+
+use std::path::PathBuf;
+
+use aegis_updates_api as api;
+use aegis_updates_api::Nothing;
+use aegis_updates_api::cluster::Cluster;
+use aegis_updates_api::nodes::{DatabaseLog, LabelNode, Node, Nodes, ReleaseSlot, ShownNode};
+use aegis_updates_api::plan::{Direction, PlanStatus};
+use aegis_updates_api::plans::{PlanWritten, Written};
+use clap::Subcommand;
+
+use super::drain::{DrainArgs, drain, undrain};
+use super::{plan, watch};
+use crate::args::{DEFAULT_CONFIG, Format};
+use crate::exit::{Exit, Failure};
+use crate::output::term::note;
+use crate::output::{Column, columns, confirm, size};
+use crate::{Done, Session, output};
+
+#[derive(Debug, Subcommand)]
+pub enum Verbs {
+    /// Inspect, drain and manage nodes
+    #[command(subcommand)]
+    Node(NodeVerb),
+}
+
+#[derive(Debug, Subcommand)]
+pub enum NodeVerb {
+    /// List the nodes with their versions and health
+    List,
+    /// Show the details of a node
+    Show {
+        /// Node to show
+        node: String,
+    },
+    /// Show, set or remove node labels
+    ///
+    /// Labels select nodes in `roll --labels`. Without LABELS, shows the node's labels.
+    Label {
+        /// Node to show or label [default: show all nodes]
+        node: Option<String>,
+        /// Labels to change: KEY=VALUE sets a label and KEY- removes it
+        labels: Vec<String>,
+    },
+    /// Show the end of a node's database log
+    Logs {
+        /// Node whose log to show
+        node: String,
+        /// Show this many lines, up to 1000
+        #[arg(long, default_value_t = 50, value_name = "N")]
+        lines: usize,
+    },
+    /// Retry a failed or skipped node and resume its plan
+    Retry {
+        /// Node to retry
+        node: String,
+        /// Retry the node in this plan [default: the active plan, or else the newest]
+        #[arg(long)]
+        plan: Option<String>,
+    },
+    /// Skip a node in the current plan
+    ///
+    /// The plan continues without the node, which stays on the release that it runs now, even if it
+    /// is unhealthy.
+    Skip {
+        /// Node to skip
+        node: String,
+        /// Skip the node in this plan [default: the active plan, or else the newest]
+        #[arg(long)]
+        plan: Option<String>,
+    },
+    /// Take a node out of rotation for host maintenance (requires --reason)
+    ///
+    /// The database keeps running. The command returns once the node is out of rotation and its
+    /// connections have had time to close. The drain ends after --for, or when you run
+    /// `aegis-updates node undrain NODE`.
+    Drain(Box<DrainArgs>),
+    /// Return a drained node to rotation
+    Undrain {
+        /// Node to return to rotation
+        node: String,
+    },
+    /// Allow plans to act on observe-only nodes
+    ///
+    /// An adopted node is observe-only until you arm it.
+    Arm {
+        /// Nodes to arm
+        #[arg(required = true, value_name = "NODE")]
+        nodes: Vec<String>,
+    },
+    /// Accept changes made to a node outside aegis-updates
+    ///
+    /// The binary that is currently installed is then allowed to run.
+    #[command(alias = "clear")]
+    Accept {
+        /// Node whose changes to accept
+        node: String,
+    },
+    /// Stop managing this host and delete the daemon's state
+    ///
+    /// Run this on the host itself, after you stop its daemon. The database keeps running. The
+    /// host's identity and previous binaries are deleted, and the configuration is kept.
+    Leave {
+        /// Path to the daemon's configuration file
+        #[arg(long, default_value = DEFAULT_CONFIG, value_name = "FILE")]
+        config: PathBuf,
+    },
+    /// Release the slot held by an unreachable node (requires --reason)
+    ///
+    /// Stops counting the node as being updated, without waiting for its host to confirm. Another
+    /// node may then be taken down.
+    ReleaseSlot {
+        /// Node whose slot to release
+        node: String,
+        /// Confirm that the host is powered off
+        ///
+        /// Required if the node has an open permit. Verify this first, because a running host may
+        /// still restart its database.
+        #[arg(long)]
+        host_is_off: bool,
+    },
+}
+
+const NODE: &[Column<Node>] = columns![Node:
+    "node" node, "member" member, "zone" zone, "labels" labels, "address" address, "api" api, "version" version,
+    "digest" digest, "installed" installed, "healthy" healthy, "ready" ready, "drained" drained,
+    "leader" leads, "voter" voter, "reachable" reachable, "last seen (ms ago)" age_ms,
+    "in progress" in_hand, "plan" in_hand_of, "activity" doing, "step" step,
+    "disk free" disk_free_bytes as size, "process manager" remarks.manager, "daemon version" remarks.updater, "drifted" drifted,
+    "observe-only" watched,
+    "health error" remarks.unwell, "pending changes" remarks.pending, "attention" remarks.trouble,
+];
+const NODES: &[Column<Node>] = columns![Node:
+    "NODE" node, "VERSION" version, "HEALTHY" healthy, "READY" ready, "LEADER" leads, "VOTER" voter,
+    "REACHABLE" reachable, "IN PROGRESS" in_hand, "STEP" step, "ADDRESS" address,
+];
+
+pub async fn run(session: &Session, Verbs::Node(verb): Verbs) -> Done {
+    let (client, format) = (&session.client, session.globals.output);
+    match verb {
+        NodeVerb::List => {
+            let answer: Nodes = client.get("/nodes").await?;
+            output::rows(format, &answer, &answer.nodes, NODES);
+            output::note_age(answer.stale_ms);
+        }
+        NodeVerb::Show { node } => {
+            let answer: ShownNode = client.get(&format!("/nodes/{node}")).await?;
+            output::fields(format, &answer, &answer.node, NODE);
+            output::note_age(answer.stale_ms);
+        }
+        NodeVerb::Label { node, labels } => label(session, node, &labels).await?,
+        NodeVerb::Logs { node, lines } => logs(session, &node, lines).await?,
+        NodeVerb::Retry { node, plan } => return retry(session, &node, plan).await,
+        NodeVerb::Skip { node, plan } => return skip(session, &node, plan).await,
+        NodeVerb::Drain(args) => return drain(session, *args).await,
+        NodeVerb::Undrain { node } => return undrain(session, &node).await,
+        NodeVerb::Arm { nodes } => {
+            for node in nodes {
+                let path = format!("/nodes/{node}/arm");
+                client.post::<api::Done>(&path, &Nothing {}).await?;
+                note!("armed {node}; plans can now act on it");
+            }
+        }
+        NodeVerb::Accept { node } => {
+            let path = format!("/nodes/{node}/clear");
+            client.post::<api::Done>(&path, &Nothing {}).await?;
+            let answer: ShownNode = client.get(&format!("/nodes/{node}")).await?;
+            let Node {
+                digest, installed, ..
+            } = answer.node;
+            match installed == digest {
+                true => note!("accepted the binary that is running on {node}"),
+                false => note!(
+                    "accepted the binary installed on {node}; it takes effect at the next start. To start it with the usual \
+                     checks, run `aegis-updates roll VERSION`"
+                ),
+            }
+        }
+        NodeVerb::Leave { .. } => {
+            let what = "`aegis-updates node leave` must be run on the host itself";
+            return Err(Failure::usage(what));
+        }
+        NodeVerb::ReleaseSlot { node, host_is_off } => {
+            if session.globals.reason.is_none() {
+                return Err(Failure::usage("releasing a slot requires `--reason TEXT`"));
+            }
+            let what = format!(
+                "Releasing the slot allows another node to be taken down while {node} is unreachable."
+            );
+            confirm::by_name(session, &what).await?;
+            let path = format!("/nodes/{node}/release-slot");
+            let body = ReleaseSlot { host_is_off };
+            client.post::<api::Done>(&path, &body).await?;
+            note!("released the slot of {node}");
+        }
+    }
+    Ok(Exit::Reached)
+}
+
+async fn label(session: &Session, node: Option<String>, words: &[String]) -> Result<(), Failure> {
+    const LABELS: &[Column<Node>] = columns![Node: "NODE" node, "LABELS" labels,];
+    let mut body = LabelNode::default();
+    for word in words {
+        let wrong = |why| Failure::usage(format!("invalid label `{word}`: {why}"));
+        match (word.strip_suffix('-'), word.contains('=')) {
+            (Some(key), _) => {
+                let malformed =
+                    |_| wrong("to remove a label, give only its key and a dash, such as `role-`");
+                body.remove.push(key.parse().map_err(malformed)?);
+            }
+            (None, true) => body.set.push(word.parse().map_err(wrong)?),
+            (None, false) => {
+                return Err(wrong(
+                    "expected one node followed by KEY=VALUE labels, such as `role=replica`",
+                ));
+            }
+        }
+    }
+    let (client, format) = (&session.client, session.globals.output);
+    let Some(node) = node else {
+        let answer: Nodes = client.get("/nodes").await?;
+        output::rows(format, &answer, &answer.nodes, LABELS);
+        return Ok(());
+    };
+    if !words.is_empty() {
+        let path = format!("/nodes/{node}/labels");
+        let api::Done { changed } = client.post(&path, &body).await?;
+        if !changed {
+            note!("no change: the labels are already as requested");
+        }
+    }
+    let answer: ShownNode = client.get(&format!("/nodes/{node}")).await?;
+    output::rows(format, &answer, std::slice::from_ref(&answer.node), LABELS);
+    Ok(())
+}
+
+async fn logs(session: &Session, node: &str, lines: usize) -> Result<(), Failure> {
+    let path = format!("/nodes/{node}/logs?limit={lines}");
+    let log: DatabaseLog = session.client.ask(&path).await?;
+    match session.globals.output {
+        Format::Table | Format::Name => {
+            // What clients sent may stand there, and must not steer a terminal.
+            let plain = |line: &String| line.replace(|c: char| c.is_control() && c != '\t', " ");
+            log.lines.iter().for_each(|line| output::line(&plain(line)));
+        }
+        format => output::document(format, &log),
+    }
+    Ok(())
+}
+
+/// Whoever tries a node again wants its plan to go on.
+async fn retry(session: &Session, node: &str, named: Option<String>) -> Done {
+    let id = plan::meant(session, named).await?;
+    let path = format!("/plans/{id}/nodes/{node}/retry");
+    let answer: PlanWritten = session.client.post(&path, &Nothing {}).await?;
+    match answer.plan {
+        Written::Whole(plan) if plan.status == PlanStatus::Paused => {
+            plan::resume(session, &id, Some(Direction::Forward), false).await
+        }
+        _ => watch::watch(session, &id, PlanStatus::Completed).await,
+    }
+}
+
+/// A node that is out of service goes back by itself when it fails; one that is skipped does not.
+async fn skip(session: &Session, node: &str, named: Option<String>) -> Done {
+    let Cluster { live_plans, .. } = session.client.get("/cluster").await?;
+    if named.is_none() && live_plans.is_empty() {
+        return Err(Failure::NotConfirmed(format!(
+            "no plan is active, so there is no need to skip {node}"
+        )));
+    }
+    let id = plan::meant(session, named).await?;
+    let known: ShownNode = session.client.get(&format!("/nodes/{node}")).await?;
+    if known.node.in_hand && known.node.reachable {
+        let question = format!(
+            "{node} is in progress and out of service. If you skip it, it stays on the release that it runs now, even if it is \
+             unhealthy. To roll it back instead, run `aegis-updates rollback {id}`. Skip it anyway?"
+        );
+        confirm::agree(session, &question)?;
+    }
+    let path = format!("nodes/{node}/skip");
+    plan::act(session, &id, &path, &Nothing {}).await
+}

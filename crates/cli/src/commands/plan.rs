@@ -1,0 +1,443 @@
+//! Plans: make, look, steer.
+
+use std::path::PathBuf;
+
+use aegis_updates_api::Nothing;
+use aegis_updates_api::cluster::Cluster;
+use aegis_updates_api::plan::{Direction, NodeStatus, Plan, PlanNode, PlanStatus};
+use aegis_updates_api::plans::{Execute, PlanWritten, Plans, Resume, ShownPlan, Written};
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::ids::PlanId;
+use clap::{Args, Subcommand};
+use serde::Serialize;
+
+use super::edit::{self, EditArgs};
+use super::preview::preview;
+use super::roll::Release;
+use super::{approval, roll, rollback, status, watch};
+use crate::args::Format;
+use crate::exit::{Exit, Failure};
+use crate::options::data_policy;
+use crate::options::data_policy::DataArgs;
+use crate::output::{Column, columns, confirm};
+use crate::{Done, Session, output};
+
+#[derive(Debug, Subcommand)]
+pub enum Verbs {
+    /// Create, inspect and control plans
+    #[command(subcommand)]
+    Plan(PlanVerb),
+}
+
+#[derive(Debug, Subcommand)]
+pub enum PlanVerb {
+    /// Create a plan without starting it
+    ///
+    /// Start it later with `aegis-updates plan execute PLAN`.
+    Create {
+        #[command(flatten)]
+        release: Box<Release>,
+        /// Preview the plan without creating it
+        #[arg(long)]
+        dry_run: bool,
+    },
+    /// Show what a roll would do and what would block it
+    ///
+    /// Takes the same options as `roll` and restarts no node. Exits with status 3 if the roll could
+    /// not start now.
+    Preview {
+        #[command(flatten)]
+        release: Box<Release>,
+        /// Simulate the roll with one failure per run and report each outcome
+        ///
+        /// The simulation uses the current cluster state and changes no node.
+        #[arg(long)]
+        simulate: bool,
+        /// Also run the release on a copy of each node's data
+        ///
+        /// The rehearsal runs as a plan that restarts no node.
+        #[arg(long, conflicts_with_all = ["simulate", "skip_rehearsal"])]
+        rehearse: bool,
+    },
+    /// List plans, newest first
+    List {
+        /// List only plans with this status, such as Completed
+        ///
+        /// One of Pending, InProgress, Paused, RollingBack, Completed, Failed, RolledBack or
+        /// Cancelled.
+        #[arg(long)]
+        status: Option<String>,
+        /// List at most this many plans, up to 1000 [default: 100]
+        #[arg(long, value_name = "N")]
+        limit: Option<usize>,
+    },
+    /// Show a plan and the status of its nodes
+    Show {
+        /// Plan to show, such as p-7
+        plan: String,
+    },
+    /// Approve another operator's plan by signing it with your key
+    ///
+    /// Shows the plan and asks for confirmation. The signature is made on this machine.
+    Approve {
+        /// Plan to approve
+        plan: String,
+        /// Sign with this private key, which must match your token's public key
+        #[arg(long, value_name = "FILE")]
+        key: PathBuf,
+    },
+    /// Start a pending plan
+    Execute(ExecuteArgs),
+    /// Follow a plan until it ends or needs an operator
+    Watch {
+        /// Plan to follow
+        plan: String,
+    },
+    /// Explain what a plan is waiting for and how to unblock it
+    Explain {
+        /// Plan to explain
+        plan: String,
+    },
+    /// Pause a plan
+    ///
+    /// A node in progress is finished or reverted first. No further node is updated until you run
+    /// `aegis-updates plan resume`.
+    Pause {
+        /// Plan to pause [default: the active plan]
+        plan: Option<String>,
+    },
+    /// Change a plan's release source or timeouts
+    ///
+    /// New timeouts also apply to a node that is already in progress.
+    #[command(mut_args(|flag| flag.hide(false)))]
+    Edit(Box<EditArgs>),
+    /// Show a plan's edits, or compare two plans
+    Diff {
+        /// Plan whose edits to show, or the first plan to compare
+        plan: String,
+        /// Second plan to compare
+        other: Option<String>,
+    },
+    /// Let a plan proceed past a check that blocks it (requires --reason)
+    Override {
+        /// Plan that the check blocks
+        plan: String,
+        /// Check to override: outsiders, previous_wave, window or snapshot
+        ///
+        /// `outsiders` waits while another node is unhealthy or unknown. `previous_wave` waits for
+        /// the earlier zones. `window` waits for the update window. `snapshot` waits for the
+        /// backups of --snapshot.
+        #[arg(value_name = "CHECK")]
+        gate: String,
+        /// Remove the override and enforce the check again
+        #[arg(long)]
+        withdraw: bool,
+    },
+    /// Resume a paused plan and follow it to its end
+    Resume {
+        /// Plan to resume [default: the active plan]
+        plan: Option<String>,
+        /// Continue the update as planned
+        #[arg(long, conflicts_with = "rollback")]
+        forward: bool,
+        /// Roll back to the previous release instead
+        #[arg(long)]
+        rollback: bool,
+        /// Exit without waiting for the plan to finish
+        #[arg(long)]
+        detach: bool,
+    },
+    /// Cancel a plan and wait for it to end
+    ///
+    /// A node in progress is finished or reverted first, and no further node is updated. Updated
+    /// nodes keep the new release. To revert them too, use `aegis-updates rollback`.
+    Cancel {
+        /// Plan to cancel [default: the active plan]
+        plan: Option<String>,
+        /// Exit without waiting for the plan to end
+        #[arg(long)]
+        detach: bool,
+    },
+    /// Update the nodes that an ended plan did not reach
+    ///
+    /// Creates a new plan with the same release and options. Nodes that already run the release are
+    /// not restarted.
+    Continue {
+        /// Plan to continue [default: the newest plan]
+        plan: Option<String>,
+        #[command(flatten)]
+        data: DataArgs,
+    },
+    /// Cancel a plan and roll another release to its nodes
+    ///
+    /// The new plan inherits the old plan's nodes and options unless you override them.
+    Supersede {
+        /// Plan to replace
+        plan: PlanId,
+        #[command(flatten)]
+        release: Box<Release>,
+    },
+    /// Roll back a plan, returning each node to its previous release
+    Rollback {
+        /// Plan to roll back
+        plan: String,
+        #[command(flatten)]
+        data: DataArgs,
+    },
+}
+
+#[derive(Debug, Args)]
+pub struct ExecuteArgs {
+    /// Plan to start
+    plan: String,
+    /// Start the plan only if it is still at this revision
+    #[arg(long, value_name = "N")]
+    revision: Option<u64>,
+    /// Start the plan only if the nodes and their binaries match a preview
+    ///
+    /// Takes the `basis` field from the output of `aegis-updates plan preview VERSION -o json`.
+    #[arg(long, value_name = "DIGEST")]
+    basis: Option<Digest>,
+    /// Follow the plan until it ends
+    #[arg(long)]
+    watch: bool,
+    /// Exit without following the plan (the default; accepted as in `roll`)
+    #[arg(long, hide = true, conflicts_with = "watch")]
+    detach: bool,
+}
+
+/// Of more, only those of which there is something to say.
+const NODES_SHOWN: usize = 30;
+const PLANS: &[Column<Plan>] = columns![Plan:
+    "PLAN" id, "KIND" kind, "VERSION" version, "STATUS" status, "CREATED" created_at, "BY" creator,
+];
+const PLAN: &[Column<Plan>] = columns![Plan:
+    "plan" id, "kind" kind, "version" version, "status" status, "detail" detail,
+    "paused from" paused_from, "rollback of" takes_back, "url" binary_url, "sha256" sha256,
+    "revision" revision, "created" created_at, "by" creator, "approved by" approved_by,
+    "ended" ended_at, "mixed versions" mixed, "point of no return" point_of_no_return, "snapshot" snapshot,
+    "next" next,
+];
+const PLAN_NODES: &[Column<PlanNode>] = columns![PlanNode:
+    "NODE" node, "STATUS" status, "STEP" step, "VERSION" version, "HEALTHY" healthy,
+    "IN PROGRESS" in_hand, "FAILURE" class, "DETAIL" detail,
+];
+
+pub async fn run(session: &Session, Verbs::Plan(verb): Verbs) -> Done {
+    match verb {
+        PlanVerb::Create { release, dry_run } => {
+            let body = release.asked(session).await?;
+            if dry_run {
+                return preview(session, &body, false).await;
+            }
+            let answer = session.client.post("/plan", &body).await?;
+            print_written(session, &answer);
+            Ok(Exit::Reached)
+        }
+        PlanVerb::Preview {
+            release,
+            rehearse: true,
+            ..
+        } => data_policy::rehearse(session, release.asked(session).await?).await,
+        PlanVerb::Preview {
+            release, simulate, ..
+        } => preview(session, &release.asked(session).await?, simulate).await,
+        PlanVerb::List { status, limit } => list(session, status, limit).await,
+        PlanVerb::Show { plan } => {
+            let answer: ShownPlan = session.client.get(&format!("/plans/{plan}")).await?;
+            print_shown(session, &answer);
+            Ok(Exit::Reached)
+        }
+        PlanVerb::Approve { plan, key } => approval::approve(session, &plan, &key).await,
+        PlanVerb::Execute(args) => execute(session, args).await,
+        PlanVerb::Watch { plan } => watch::watch(session, &plan, PlanStatus::Completed).await,
+        PlanVerb::Explain { plan } => status::explain(session, Some(plan)).await,
+        PlanVerb::Pause { plan } => {
+            act(session, &meant(session, plan).await?, "pause", &Nothing {}).await
+        }
+        PlanVerb::Edit(args) => edit::edit(session, *args).await,
+        PlanVerb::Diff { plan, other } => match other {
+            Some(other) => edit::compare(session, [&plan, &other]).await,
+            None => edit::edits(session, &plan).await,
+        },
+        PlanVerb::Override {
+            plan,
+            gate,
+            withdraw,
+        } => pass(session, &plan, &gate, withdraw).await,
+        PlanVerb::Resume {
+            plan,
+            forward,
+            rollback,
+            detach,
+        } => {
+            let forward = forward.then_some(Direction::Forward);
+            let direction = forward.or(rollback.then_some(Direction::Rollback));
+            resume(session, &meant(session, plan).await?, direction, detach).await
+        }
+        PlanVerb::Cancel { plan, detach } => {
+            let plan = meant(session, plan).await?;
+            confirm::agree(session, &format!("Cancel plan {plan}?"))?;
+            if detach {
+                return act(session, &plan, "cancel", &Nothing {}).await;
+            }
+            let path = format!("/plans/{plan}/cancel");
+            watch::act(session, &path, &Nothing {}, |_| PlanStatus::Cancelled).await
+        }
+        PlanVerb::Continue { plan, data } => {
+            roll::go_on(session, &meant(session, plan).await?, data).await
+        }
+        PlanVerb::Supersede { plan, release } => roll::supersede(session, plan, *release).await,
+        PlanVerb::Rollback { plan, data } => rollback::rollback(session, Some(plan), data).await,
+    }
+}
+
+async fn execute(session: &Session, args: ExecuteArgs) -> Done {
+    let body = Execute {
+        plan_id: args.plan,
+        revision: args.revision,
+        basis: args.basis,
+    };
+    let answer = session.client.post("/execute", &body).await?;
+    if args.watch {
+        return watch::watch(session, &body.plan_id, PlanStatus::Completed).await;
+    }
+    print_written(session, &answer);
+    Ok(Exit::Reached)
+}
+
+async fn pass(session: &Session, plan: &str, gate: &str, withdraw: bool) -> Done {
+    if withdraw {
+        let path = format!("/plans/{plan}/overrides/{gate}");
+        session.client.delete::<PlanWritten>(&path).await?;
+        return status::status(session).await;
+    }
+    if session.globals.reason.is_none() {
+        return Err(Failure::usage(
+            "overriding a check requires `--reason TEXT`",
+        ));
+    }
+    act(session, plan, &format!("overrides/{gate}"), &Nothing {}).await
+}
+
+/// `whole` is what programs get.
+pub fn print(session: &Session, whole: &impl Serialize, plan: &Plan) {
+    let format = session.globals.output;
+    output::fields(format, whole, plan, PLAN);
+    if format == Format::Table && !plan.nodes.is_empty() {
+        output::line("");
+        let is_calm = |node: &PlanNode| {
+            let rests = matches!(
+                node.status,
+                NodeStatus::Pending | NodeStatus::Staged | NodeStatus::Updated
+            );
+            plan.nodes.len() > NODES_SHOWN && rests && node.healthy == Some(true)
+        };
+        let (calm, others): (Vec<_>, Vec<_>) = plan.nodes.iter().cloned().partition(is_calm);
+        output::rows(format, whole, &others, PLAN_NODES);
+        let was_staging = |node: &PlanNode| node.status == NodeStatus::Staging;
+        if plan.ended_at.is_some() && plan.nodes.iter().any(was_staging) {
+            output::line(" The plan has ended. Nodes that were still staging were not changed.");
+        }
+        data_policy::notes(plan)
+            .iter()
+            .for_each(|line| output::line(line));
+        if !calm.is_empty() {
+            let done = calm
+                .iter()
+                .filter(|node| node.status == NodeStatus::Updated)
+                .count();
+            output::line(&format!(
+                " The other nodes are healthy: {done} updated, {} not updated. Use `-o json` to list them all.",
+                calm.len() - done
+            ));
+        }
+    }
+}
+
+pub fn print_shown(session: &Session, answer: &ShownPlan) {
+    print(session, answer, &answer.plan);
+    output::note_age(answer.stale_ms);
+}
+
+pub fn print_written(session: &Session, answer: &PlanWritten) {
+    const ID: &[Column<PlanId>] = &[("plan", |id| output::cell(id))];
+    match &answer.plan {
+        Written::Whole(plan) => print(session, answer, plan),
+        Written::Named { id } => output::fields(session.globals.output, answer, id, ID),
+    }
+}
+
+pub async fn resume(
+    session: &Session,
+    plan: &str,
+    direction: Option<Direction>,
+    detach: bool,
+) -> Done {
+    let body = Resume { direction };
+    if detach {
+        return act(session, plan, "resume", &body).await;
+    }
+    let path = format!("/plans/{plan}/resume");
+    let asked = |answer: &PlanWritten| match &answer.plan {
+        Written::Whole(plan) if plan.status == PlanStatus::RollingBack => PlanStatus::RolledBack,
+        _ => PlanStatus::Completed,
+    };
+    watch::act(session, &path, &body, asked).await
+}
+
+pub async fn act(session: &Session, plan: &str, verb: &str, body: &impl Serialize) -> Done {
+    let path = format!("/plans/{plan}/{verb}");
+    afterwards(session, &session.client.post(&path, body).await?).await
+}
+
+/// Whoever reads it wants to know where the cluster stands now; a program gets the plan.
+pub async fn afterwards(session: &Session, answer: &PlanWritten) -> Done {
+    if session.globals.output == Format::Table {
+        return status::status(session).await;
+    }
+    print_written(session, answer);
+    Ok(Exit::Reached)
+}
+
+async fn list(session: &Session, status: Option<String>, limit: Option<usize>) -> Done {
+    let mut query = url::form_urlencoded::Serializer::new(String::new());
+    query.append_pair("limit", &limit.unwrap_or(100).to_string());
+    if let Some(status) = status {
+        query.append_pair("status", &status);
+    }
+    let path = format!("/plans?{}", query.finish());
+    let answer: Plans = session.client.get(&path).await?;
+    output::rows(session.globals.output, &answer, &answer.plans, PLANS);
+    output::note_age(answer.stale_ms);
+    Ok(Exit::Reached)
+}
+
+/// The plan that somebody means who names none: the live one, else the newest.
+pub async fn meant(session: &Session, named: Option<String>) -> Result<String, Failure> {
+    if let Some(named) = named {
+        return Ok(named);
+    }
+    let cluster: Cluster = session.client.get("/cluster").await?;
+    if let [_, _, ..] = cluster.live_plans[..] {
+        let live = output::cell(&cluster.live_plans);
+        return Err(Failure::usage(format!(
+            "several plans are active; specify one of: {live}"
+        )));
+    }
+    let plan = current(session, &cluster).await?;
+    let id = plan.map(|plan| plan.id.to_string());
+    id.ok_or_else(|| {
+        Failure::usage("no plan exists yet. To create one, run `aegis-updates roll VERSION`")
+    })
+}
+
+/// The live plan, else the newest; `None` where there is none.
+pub async fn current(session: &Session, cluster: &Cluster) -> Result<Option<Plan>, Failure> {
+    if let Some(live) = cluster.live_plans.first() {
+        let answer: ShownPlan = session.client.get(&format!("/plans/{live}")).await?;
+        return Ok(Some(answer.plan));
+    }
+    let answer: Plans = session.client.get("/plans?limit=1").await?;
+    Ok(answer.plans.into_iter().next())
+}

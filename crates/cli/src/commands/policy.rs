@@ -1,0 +1,128 @@
+//! What may be rolled here, and when that happens without anybody typing it.
+
+use std::collections::BTreeSet;
+
+use aegis_updates_api as api;
+use aegis_updates_api::policies::{ActivationPolicy, Evaluate, ShownPolicy};
+use aegis_updates_api::releases::{Activation, ActivationDecision, Releases};
+use aegis_updates_core::journal::words::scheduled;
+use clap::Subcommand;
+
+use super::status::wrapped;
+use crate::args::Format;
+use crate::exit::{Exit, Failure};
+use crate::output::term::note;
+use crate::output::{Column, columns};
+use crate::{Done, Session, output};
+
+const ACTIVATION: &str = "/policies/activation/cluster";
+
+#[derive(Debug, Subcommand)]
+pub enum Verbs {
+    /// Manage the policy for rolling signed releases automatically
+    #[command(subcommand)]
+    Policy(PolicyVerb),
+}
+
+#[derive(Debug, Subcommand)]
+pub enum PolicyVerb {
+    /// Show the cluster-wide policy
+    ///
+    /// For the policies of scopes, run `aegis-updates scope list`.
+    Get,
+    /// Set the update window for automatic rolls
+    ///
+    /// During the window, the cluster rolls the newest signed release and rolls back a revoked one,
+    /// provided that every node is healthy.
+    Set {
+        /// Update window in UTC, such as 'sat,sun 02:00-04:00', or `never`
+        ///
+        /// 'daily 00:00-00:00' is always open. `never` turns automatic rolls off.
+        #[arg(long, value_name = "HOURS")]
+        window: String,
+        /// Also roll releases signed for this cohort. Repeatable [default: none]
+        #[arg(long)]
+        cohort: Vec<String>,
+    },
+    /// Check whether a signed release would be rolled automatically now
+    ///
+    /// If it would not, lists every reason and exits with status 3.
+    Evaluate {
+        /// Version of the signed release
+        version: String,
+    },
+}
+
+const POLICY: &[Column<ShownPolicy>] = columns![ShownPolicy:
+    "automatic rolls" activation as when, "trusted repository" repository as signed, "required approvals" approvals,
+    "allowed URLs" url_allow,
+];
+
+pub async fn run(session: &Session, Verbs::Policy(verb): Verbs) -> Done {
+    let (client, format) = (&session.client, session.globals.output);
+    match verb {
+        PolicyVerb::Get => {
+            let answer: ShownPolicy = client.get(ACTIVATION).await?;
+            output::fields(format, &answer, &answer, POLICY);
+            output::note_age(answer.stale_ms);
+        }
+        PolicyVerb::Set { window, cohort } => set(session, &window, cohort).await?,
+        PolicyVerb::Evaluate { version } => {
+            let body = Evaluate { version };
+            let answer: Activation = client.preview("/policies/evaluate", &body).await?;
+            match format {
+                Format::Table => {
+                    output::line(&format!("rolled automatically: {}", by_itself(&answer)))
+                }
+                Format::Name => output::line(&output::cell(&answer.decision)),
+                format => output::document(format, &answer),
+            }
+            if answer.decision != ActivationDecision::Allow {
+                return Ok(Exit::Refused);
+            }
+        }
+    }
+    Ok(Exit::Reached)
+}
+
+async fn set(session: &Session, window: &str, cohort: Vec<String>) -> Result<(), Failure> {
+    let client = &session.client;
+    let window = match window {
+        "never" => None,
+        window => Some(window.parse().map_err(Failure::usage)?),
+    };
+    let cohorts = cohort.into_iter().collect();
+    let body = ActivationPolicy { window, cohorts };
+    if !body.cohorts.is_empty() {
+        let known: Releases = client.get("/releases").await?;
+        let releases = known.releases.into_iter();
+        let signed_for: BTreeSet<String> = releases.filter_map(|release| release.cohort).collect();
+        for cohort in body.cohorts.difference(&signed_for) {
+            note!("warning: no release is signed for cohort {cohort:?} yet");
+        }
+    }
+    client.put::<api::Done>(ACTIVATION, &body).await?;
+    note!("{}", when(&body));
+    Ok(())
+}
+
+fn when(policy: &ActivationPolicy) -> String {
+    scheduled(policy.window.as_ref(), &policy.cohorts)
+}
+
+fn signed(repository: &Option<String>) -> String {
+    let nobody = || "none (signatures are not required)".to_owned();
+    repository.clone().unwrap_or_else(nobody)
+}
+
+pub fn by_itself(activation: &Activation) -> String {
+    let word = match activation.decision {
+        ActivationDecision::Allow => "now",
+        ActivationDecision::Defer => "later",
+        ActivationDecision::Deny => "no",
+    };
+    let reasons = activation.reasons.iter();
+    let lines = reasons
+        .flat_map(|reason| wrapped(&format!("- {}", reason.detail), output::FIELD_WIDTH, "  "));
+    lines.fold(word.to_owned(), |text, line| text + "\n" + &line)
+}

@@ -1,0 +1,301 @@
+//! Signed releases, for those who roll them.
+
+mod one;
+
+use std::path::PathBuf;
+
+use aegis_updates_api as api;
+use aegis_updates_api::Nothing;
+use aegis_updates_api::releases::{
+    ImportMetadata, Quarantine, Quarantined, Release, Releases, TrustRepository, Upload,
+};
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::journal::words::scheduled;
+use aegis_updates_core::plans::version;
+use aegis_updates_core::releases::platform;
+use aegis_updates_host::trust::carried;
+use clap::Subcommand;
+use semver::Version;
+use serde::Serialize;
+use serde_json::Value;
+
+use super::sent;
+use super::sign::{Make, is_program, make};
+use crate::exit::{Exit, Failure};
+use crate::output::term::{data, note};
+use crate::output::{Column, columns, confirm};
+use crate::{Done, Session, output};
+
+#[derive(Debug, Subcommand)]
+pub enum Verbs {
+    /// Manage, sign and publish releases
+    #[command(subcommand)]
+    Release(ReleaseVerb),
+}
+
+#[derive(Debug, Subcommand)]
+pub enum ReleaseVerb {
+    /// Trust a release repository and accept only releases that it has signed
+    Trust {
+        /// The repository's `metadata/1.root.json`, obtained over a trusted channel
+        root: PathBuf,
+        /// URL of the repository, which contains `metadata/` and `targets/`
+        #[arg(long, value_name = "URL")]
+        at: String,
+        /// Product in the repository that this cluster runs [default: aegis-server]
+        #[arg(long, value_name = "NAME")]
+        product: Option<String>,
+        /// Local directory or archive of the repository, if the URL is unreachable
+        #[arg(long, value_name = "PATH")]
+        copy: Option<PathBuf>,
+    },
+    /// Export and import releases for a cluster that cannot reach its repository
+    #[command(subcommand)]
+    Archive(ArchiveVerb),
+    /// List the available releases
+    List,
+    /// Show a signed release and whether it would be rolled automatically
+    Show {
+        /// Version of the signed release
+        version: String,
+    },
+    /// Verify a release's signatures and certificates, or compare it with your build
+    ///
+    /// Exits with status 3 if the release cannot be rolled or, with --rebuilt, if the binaries
+    /// differ.
+    Verify {
+        /// Version of the signed release
+        version: String,
+        /// Binary that you built from the release's source
+        ///
+        /// If it matches the release, prints its SHA-256 as a line for the `origins.rebuilt` file.
+        #[arg(long, value_name = "FILE")]
+        rebuilt: Option<PathBuf>,
+    },
+    /// Upload a release to the cluster, to roll it later
+    Upload {
+        /// Version that the binary reports
+        version: String,
+        /// Binary, or an archive that contains it
+        file: PathBuf,
+    },
+    /// Block a release from being rolled, or list the quarantined releases
+    Quarantine {
+        /// Version or SHA-256 of the release. Omit it to list the quarantined releases
+        version: Option<String>,
+    },
+    /// Allow a quarantined release to be rolled again
+    Unquarantine {
+        /// Version or SHA-256 of the release
+        version: String,
+    },
+    #[command(flatten)]
+    Make(Make),
+}
+
+#[derive(Debug, Subcommand)]
+pub enum ArchiveVerb {
+    /// Write a repository's signed metadata and one release to an archive
+    ///
+    /// This command needs no daemon.
+    Export {
+        /// Repository directory
+        directory: PathBuf,
+        /// Version of the release to include
+        #[arg(value_parser = version::asked)]
+        version: Version,
+        /// The .tar.gz file to create. It must not exist
+        #[arg(long, value_name = "FILE")]
+        out: PathBuf,
+    },
+    /// Import the trusted repository's metadata and upload its newest usable release
+    Import {
+        /// Archive from `release archive export`, or the repository's directory or archive
+        #[arg(value_name = "PATH")]
+        copy: PathBuf,
+    },
+}
+
+const RELEASES: &[Column<Release>] = columns![Release:
+    "VERSION" version, "PLATFORM" platform, "SIZE" size_bytes as bytes, "RUNS ON" runs_on as names,
+    "COHORT" cohort, "NOTES" notes, "WHY BLOCKED" not_for_us,
+];
+
+const QUARANTINED: &[Column<Quarantined>] = columns![Quarantined:
+    "VERSION" version, "SHA-256" sha256 as Digest::short, "SINCE" since, "REASON" why,
+];
+
+pub async fn run(session: &Session, Verbs::Release(verb): Verbs) -> Done {
+    let client = &session.client;
+    match verb {
+        ReleaseVerb::Show { version } => return one::show(session, &version).await,
+        ReleaseVerb::Verify { version, rebuilt } => {
+            return one::verify(session, &version, rebuilt.as_deref()).await;
+        }
+        ReleaseVerb::Upload { version, file } => upload(session, &version, file).await?,
+        ReleaseVerb::Archive(verb) => archive(session, verb).await?,
+        ReleaseVerb::Trust {
+            root,
+            at,
+            product,
+            copy,
+        } => {
+            let body = trusted(root, at, product, copy).map_err(Failure::usage)?;
+            let at = &body.url;
+            let question = format!("Trust {at} and accept only its signed releases on every node?");
+            confirm::agree(session, &question)?;
+            client.post::<api::Done>("/roots", &body).await?;
+            note!("repository trusted; list its releases with `aegis-updates release list`");
+        }
+        ReleaseVerb::List => list(session).await?,
+        ReleaseVerb::Quarantine { version: None } => {
+            let answer: Quarantine = client.get("/quarantine").await?;
+            let list = &answer.releases;
+            output::rows(session.globals.output, &answer, list, QUARANTINED);
+        }
+        ReleaseVerb::Quarantine {
+            version: Some(version),
+        } => {
+            let path = format!("/quarantine/{version}");
+            client.post::<api::Done>(&path, &Nothing {}).await?;
+            note!("quarantined {version}");
+        }
+        ReleaseVerb::Unquarantine { version } => {
+            let path = format!("/quarantine/{version}");
+            client.delete::<api::Done>(&path).await?;
+            note!(
+                "removed {version} from quarantine; to roll it, run `aegis-updates roll {version}`"
+            );
+        }
+        ReleaseVerb::Make(verb) => {
+            let made = make(verb, session.globals.reason.as_deref()).await;
+            data(&made.map_err(Failure::usage)?);
+        }
+    }
+    Ok(Exit::Reached)
+}
+
+async fn archive(session: &Session, verb: ArchiveVerb) -> Result<(), Failure> {
+    match verb {
+        ArchiveVerb::Import { copy } => import(session, copy).await,
+        ArchiveVerb::Export {
+            directory,
+            version,
+            out,
+        } => {
+            let packed = carried::pack(&directory, &version, &out).await;
+            packed.map_err(Failure::usage)?;
+            let out = out.display();
+            note!(
+                "exported {version} to {out}; import it into the cluster with \
+                 `aegis-updates release archive import {out}`"
+            );
+            Ok(())
+        }
+    }
+}
+
+async fn list(session: &Session) -> Result<(), Failure> {
+    let answer: Releases = session.client.get("/releases").await?;
+    let list = &answer.releases;
+    output::rows(session.globals.output, &answer, list, RELEASES);
+    for Upload { version, sha256 } in &answer.uploads {
+        let sha256 = sha256.short();
+        note!("uploaded: {version} ({sha256}); to roll it, run `aegis-updates roll {version}`");
+    }
+    if answer.url.is_none() {
+        note!(
+            "no release repository is trusted; to trust one, run \
+             `aegis-updates release trust ROOT --at URL`"
+        );
+    }
+    if let (Some(url), Some(_)) = (&answer.url, &answer.unreachable) {
+        note!("failed to read {url}; showing the last known releases");
+    }
+    if let Some(ends) = answer.expires_at.as_ref().and_then(|ends| ends.get(..10)) {
+        note!("the repository's signatures expire on {ends}");
+    }
+    if answer.window.is_some() {
+        note!("{}", scheduled(answer.window.as_ref(), &answer.cohorts));
+    }
+    Ok(())
+}
+
+async fn upload(session: &Session, version: &str, file: PathBuf) -> Result<(), Failure> {
+    is_program(&file).map_err(Failure::usage)?;
+    sent::upload(session, file, version).await?;
+    let known: Releases = session.client.get("/releases").await?;
+    let is_signed =
+        |release: &api::releases::Release| release.version == version.trim_start_matches('v');
+    if known.url.is_some() && !known.releases.iter().any(is_signed) {
+        note!("warning: this cluster runs only signed releases, and {version} is not signed yet");
+    }
+    note!(
+        "uploaded {version}, which is kept until other releases need the space; to roll it, run:"
+    );
+    data(&format!("aegis-updates roll {version}"));
+    Ok(())
+}
+
+fn trusted(
+    root: PathBuf,
+    url: String,
+    product: Option<String>,
+    copy: Option<PathBuf>,
+) -> Result<TrustRepository, String> {
+    let text = std::fs::read_to_string(&root);
+    let text = text.map_err(|error| format!("failed to read {}: {error}", root.display()))?;
+    let read: Value = serde_json::from_str(&text).unwrap_or_default();
+    if read["signed"]["_type"] != "root" {
+        let what = "is not a repository root; use the repository's metadata/1.root.json";
+        return Err(format!("{} {what}", root.display()));
+    }
+    let files = copy.map(|copy| carried::metadata(&copy)).transpose()?;
+    Ok(TrustRepository {
+        url,
+        product,
+        root: text,
+        files: files.unwrap_or_default(),
+    })
+}
+
+/// The newest release that can be rolled is sent along: it needs no web server then, also where it is rolled by itself.
+async fn import(session: &Session, copy: PathBuf) -> Result<(), Failure> {
+    let files = carried::metadata(&copy).map_err(Failure::usage)?;
+    let body = ImportMetadata { files };
+    let api::Done { changed } = session.client.post("/releases", &body).await?;
+    let known: Releases = session.client.get("/releases").await?;
+    let newest = known.releases.first();
+    let newest = newest.map_or("none", |release| release.version.as_str());
+    match changed {
+        true => note!("imported the metadata; the newest signed release is {newest}"),
+        false => note!("this copy has no new metadata; the newest signed release is {newest}"),
+    }
+    let can_be_rolled = |release: &&Release| {
+        release.platform == platform() && release.not_for_us.is_none() && release.runs_on.is_empty()
+    };
+    let mut rollable = known.releases.iter().filter(can_be_rolled).peekable();
+    let Some(&newest) = rollable.peek() else {
+        return Ok(());
+    };
+    // An export has the files of one release. Of a copy without any, what is missing is told.
+    let there = carried::files(&copy).map_err(Failure::usage)?;
+    let newest = rollable
+        .find(|release| there.contains(&release.file_sha256))
+        .unwrap_or(newest);
+    let version = &newest.version;
+    sent::sent(session, copy, version).await?;
+    note!("uploaded {version}; to roll it, run `aegis-updates roll {version}`");
+    Ok(())
+}
+
+fn bytes(size: &u64) -> String {
+    output::size(&Some(*size))
+}
+
+fn names(names: &impl Serialize) -> String {
+    match output::cell(names) {
+        none if none.is_empty() => "-".to_owned(),
+        names => names,
+    }
+}

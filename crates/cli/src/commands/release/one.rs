@@ -1,0 +1,104 @@
+//! One signed release: all that is said of it, and whether somebody's own build is the same.
+
+use std::path::Path;
+
+use aegis_updates_api::releases::{Release, Releases};
+use aegis_updates_core::releases::provenance::Provenance;
+use aegis_updates_host::trust::keys::digest;
+
+use super::{bytes, names};
+use crate::commands::policy::by_itself;
+use crate::exit::{Exit, Failure};
+use crate::output::term::{data, note};
+use crate::output::{Column, columns};
+use crate::{Done, Session, output};
+
+const RELEASE: &[Column<Release>] = columns![Release:
+    "version" version, "platform" platform, "size" size_bytes as bytes, "sha256" sha256, "notes" notes,
+    "built from" provenance as source, "certified by" builders as names, "upgrades from" upgrades_from,
+    "backs up data" back_up_data, "irreversible" irreversible, "hard fork" hard_fork,
+    "runs on" runs_on as names,
+    "can be rolled" not_for_us as can, "rolled automatically" activation as by_itself,
+];
+
+pub async fn show(session: &Session, version: &str) -> Done {
+    let release = signed(session, version).await?;
+    output::fields(session.globals.output, &release, &release, RELEASE);
+    Ok(Exit::Reached)
+}
+
+/// The member that answers has checked the signatures, from its own root on.
+pub async fn verify(session: &Session, version: &str, rebuilt: Option<&Path>) -> Done {
+    let release = signed(session, version).await?;
+    let Release {
+        version, sha256, ..
+    } = &release;
+    let against = match rebuilt {
+        None => release.not_for_us.clone(),
+        Some(file) => {
+            let own = digest(file).map_err(Failure::usage)?;
+            (own != *sha256).then(|| {
+                format!(
+                    "{} does not match the signed release {version}\n  signed  {sha256}\n  yours   {own}\n  \
+                     help: to see the release's source and build inputs, run `aegis-updates release show {version}`",
+                    file.display()
+                )
+            })
+        }
+    };
+    if let Some(why) = against {
+        note!("{why}");
+        return Ok(Exit::Refused);
+    }
+    match rebuilt {
+        Some(file) => note!(
+            "{} is identical to the signed binary of {version}",
+            file.display()
+        ),
+        None => note!("{version} is signed and can be rolled"),
+    }
+    if rebuilt.is_some() {
+        data(&format!("{sha256}  {version}"));
+    }
+    Ok(Exit::Reached)
+}
+
+async fn signed(session: &Session, version: &str) -> Result<Release, Failure> {
+    let known: Releases = session.client.get("/releases").await?;
+    if known.url.is_none() {
+        return Err(Failure::usage(
+            "this cluster trusts no release repository; run `aegis-updates release trust ROOT --at URL` first",
+        ));
+    }
+    known.find(version).ok_or_else(|| {
+        Failure::usage(format!(
+            "{version} is not a signed release; list the signed releases with `aegis-updates release list`"
+        ))
+    })
+}
+
+fn source(provenance: &Option<Provenance>) -> String {
+    let Some(Provenance {
+        id,
+        source,
+        commit,
+        inputs,
+    }) = provenance
+    else {
+        return "not specified".to_owned();
+    };
+    let inputs = inputs
+        .iter()
+        .map(|(name, sha256)| format!("\n{name} {sha256}"));
+    format!(
+        "{source}\ncommit {commit}{}\nrelease id {id}",
+        inputs.collect::<String>()
+    )
+}
+
+fn can(not_for_us: &Option<String>) -> String {
+    match not_for_us {
+        Some(why) => format!("no: {why}"),
+        None => "yes".to_owned(),
+    }
+}

@@ -1,0 +1,446 @@
+//! The verbs of an ordinary day, and `roll`: preview, ask, create, execute, watch.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+
+use aegis_updates_api::Nothing;
+use aegis_updates_api::again::given;
+use aegis_updates_api::client::Error;
+use aegis_updates_api::member::PreviewNode;
+use aegis_updates_api::plan::PlanStatus;
+use aegis_updates_api::plans::{CreatePlan, Execute, PlanWritten, Preview, ShownPlan, Written};
+use aegis_updates_api::summary::{Summary, Verdict};
+use aegis_updates_core::base::duration::told;
+use aegis_updates_core::base::ids::{NodeName, PlanId};
+use aegis_updates_core::base::text::few;
+use aegis_updates_core::plans::gates::Gate;
+use aegis_updates_core::plans::spec::Kind;
+use aegis_updates_core::plans::version;
+use clap::{Args, Subcommand};
+
+use super::restart::{RestartArgs, restart};
+use super::rollback::{self, RollbackArgs};
+use super::status::{WIDTH, wrapped};
+use super::{approval, plan, sent, watch};
+use crate::args::Format;
+use crate::exit::{Exit, Failure};
+use crate::options::chosen::Chosen;
+use crate::options::data_policy::DataArgs;
+use crate::options::strategy::ReleaseStrategyArgs;
+use crate::output::confirm;
+use crate::output::term::note;
+use crate::{Done, Session, output};
+
+#[derive(Debug, Subcommand)]
+pub enum Verbs {
+    /// Roll a release out to the cluster, one node at a time
+    ///
+    /// Previews the roll, asks for confirmation, creates a plan and follows it to its end. Each
+    /// node is drained, restarted on the new release, verified and returned to rotation. The plan
+    /// runs in the daemons, so it continues if you close the terminal. Reattach with `aegis-updates
+    /// watch`.
+    Roll(Box<RollArgs>),
+    /// Restart the databases one at a time with their current settings
+    ///
+    /// Performs a rolling restart with the currently configured arguments and environment. It runs
+    /// the same checks as a roll.
+    Restart(Box<RestartArgs>),
+    /// Roll back an update, returning each node to its previous release
+    ///
+    /// Asks for confirmation and follows the rollback to its end. A rollback needs no approvals and
+    /// ignores holds. If it would lose data, it is refused unless you add --accept-loss.
+    Rollback(RollbackArgs),
+}
+
+/// What a new plan is about.
+#[derive(Debug, Args)]
+pub struct Release {
+    /// Version that the new binary reports, such as 1.2.3 or v1.2.3
+    version: String,
+    /// Download the release from this URL
+    ///
+    /// By default, uses an earlier upload or plan for this version, or the cluster's release
+    /// source.
+    #[arg(long)]
+    url: Option<String>,
+    /// Verify the download against this SHA-256 digest
+    ///
+    /// Takes a digest or a line of sha256sum output. By default, the digest is read from the
+    /// SHA256SUMS file next to the release.
+    #[arg(long, value_name = "DIGEST")]
+    sha256: Option<String>,
+    /// Upload a local binary or archive as the release
+    ///
+    /// The file is uploaded to one member, and the other hosts fetch it from there.
+    #[arg(long, conflicts_with_all = ["url", "sha256"])]
+    file: Option<PathBuf>,
+    /// Copy each node's data directory so that a rollback can restore it
+    ///
+    /// Use this for a release that changes the data format. Each host copies the data directory
+    /// while its database is stopped, so without reflinks the node is down for the length of the
+    /// copy. A rollback restores the copy along with the previous binary, which discards the writes
+    /// made since the update.
+    #[arg(long)]
+    back_up_data: bool,
+    /// Forbid rollback once the first node restarts on this release
+    ///
+    /// Use this for a release that changes the data permanently. No data is copied for a rollback.
+    /// The first restart is the point of no return: after it, `rollback` is refused, and a node
+    /// that fails stays down while the plan pauses. To keep the option of rolling back, use
+    /// --back-up-data instead.
+    #[arg(long, conflicts_with = "back_up_data")]
+    irreversible: bool,
+    #[command(flatten)]
+    chosen: Chosen,
+    #[command(flatten)]
+    strategy: ReleaseStrategyArgs,
+    #[command(flatten)]
+    data: DataArgs,
+}
+
+#[derive(Debug, Args)]
+pub struct RollArgs {
+    #[command(flatten)]
+    release: Release,
+    /// Cancel the active plan and roll this release instead
+    #[arg(long)]
+    instead: bool,
+    /// Start the plan and exit without waiting for it to finish
+    #[arg(long)]
+    detach: bool,
+}
+
+impl Release {
+    /// As the API takes it. A file is sent before.
+    pub(crate) async fn asked(self, session: &Session) -> Result<CreatePlan, Failure> {
+        let (url, sha256, archive_sha256) = match self.file {
+            Some(file) => {
+                let sent = sent::sent(session, file, &self.version).await?;
+                (Some(sent.url), Some(sent.program), sent.archive)
+            }
+            None => (self.url, self.sha256, None),
+        };
+        Ok(CreatePlan {
+            version: Some(self.version),
+            binary_url: url,
+            sha256,
+            archive_sha256,
+            back_up_data: self.back_up_data,
+            irreversible: self.irreversible,
+            strategy: Some(given(&self.strategy)),
+            ..self.data.apply_to(self.chosen.plan(Kind::Update))
+        })
+    }
+}
+
+pub(crate) async fn run(session: &Session, verbs: Verbs) -> Done {
+    match verbs {
+        Verbs::Roll(args) => roll(session, *args).await,
+        Verbs::Restart(args) => restart(session, *args).await,
+        Verbs::Rollback(args) => rollback::run(session, args).await,
+    }
+}
+
+async fn roll(session: &Session, args: RollArgs) -> Done {
+    let body = args.release.asked(session).await?;
+    if args.instead {
+        make_way(session, None, &body).await?;
+    }
+    update(session, body, args.detach).await
+}
+
+/// `roll --scope`.
+pub(crate) async fn of_scope(session: &Session, scope: NodeName, mut args: RollArgs) -> Done {
+    args.release.chosen.scope = Some(scope);
+    roll(session, args).await
+}
+
+/// Another release in the place of this plan's: for its nodes and in its way, where nothing else is said.
+pub(crate) async fn supersede(session: &Session, id: PlanId, release: Release) -> Done {
+    let ShownPlan { plan, .. } = session.client.get(&format!("/plans/{id}")).await?;
+    let body = release.asked(session).await?.in_place_of(&plan);
+    if plan.status == PlanStatus::Pending {
+        check_successor(session, id, &body, false).await?;
+        confirm::agree(session, &format!("Cancel {id}, which has not started?"))?;
+        let path = format!("/plans/{id}/cancel");
+        let _: PlanWritten = session.client.post(&path, &Nothing {}).await?;
+    } else {
+        make_way(session, Some(id), &body).await?;
+    }
+    update(session, body, false).await
+}
+
+/// What is wrong with the new one is found out before anything is cancelled.
+async fn check_successor(
+    session: &Session,
+    id: PlanId,
+    body: &CreatePlan,
+    is_live: bool,
+) -> Result<(), Failure> {
+    let mut preview: Preview = session.client.preview("/plans/preview", body).await?;
+    preview
+        .refused
+        .take_if(|refused| is_live && refused.code == "plan_live");
+    match problems(&preview).first() {
+        Some(problem) => Err(Failure::NotConfirmed(format!(
+            "{id} was not cancelled, because the new plan cannot start\n  {problem}"
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// An update that has ended is rolled again as it was asked for. Nodes that run its release are left alone.
+pub(crate) async fn go_on(session: &Session, id: &str, data: DataArgs) -> Done {
+    let ShownPlan { plan, .. } = session.client.get(&format!("/plans/{id}")).await?;
+    if plan.kind != Kind::Update || plan.ended_at.is_none() {
+        return Err(Failure::usage(format!(
+            "cannot continue {id}: it is not an update that has ended. To resume a paused plan, run `aegis-updates plan resume {id}`"
+        )));
+    }
+    update(session, data.apply_to(CreatePlan::again(plan)), false).await
+}
+
+async fn update(session: &Session, body: CreatePlan, detach: bool) -> Done {
+    let version = body.version.clone().unwrap_or_default();
+    let version = version.trim_start_matches(['v', 'V']);
+    carry_out(session, body, detach, |preview| previewed(preview, version)).await
+}
+
+/// What runs now ends, and every node in hand is put back or finished.
+async fn make_way(
+    session: &Session,
+    named: Option<PlanId>,
+    body: &CreatePlan,
+) -> Result<(), Failure> {
+    let summary: Summary = session.client.get("/summary").await?;
+    let Some(running) = summary.progress else {
+        return Ok(());
+    };
+    if named.is_none() && !summary.beside.is_empty() {
+        let what = "`--instead` is ambiguous because several plans are active. Cancel one with `aegis-updates plan cancel PLAN`, then roll without `--instead`";
+        return Err(Failure::usage(what));
+    }
+    let id = named.unwrap_or(running.plan);
+    check_successor(session, id, body, true).await?;
+    if summary.verdict == Verdict::Maintenance {
+        let what = format!(
+            "a node is drained for maintenance ({}). When the work is finished, run `aegis-updates node undrain NODE`",
+            summary.headline
+        );
+        return Err(Failure::NotConfirmed(what));
+    }
+    confirm::agree(session, &format!("Cancel {id} ({})?", summary.headline))?;
+    let path = format!("/plans/{id}/cancel");
+    // Its own end is no answer to what was asked.
+    watch::act(session, &path, &Nothing {}, |_| PlanStatus::Cancelled)
+        .await
+        .map(drop)
+}
+
+/// Preview, ask, create, execute, watch. Whoever says no, or is told no, leaves no plan behind.
+pub(crate) async fn carry_out(
+    session: &Session,
+    body: CreatePlan,
+    detach: bool,
+    previewed: impl Fn(&Preview) -> Result<String, String>,
+) -> Done {
+    let preview: Preview = session.client.preview("/plans/preview", &body).await?;
+    let way = previewed(&preview).map_err(Failure::NotConfirmed)?;
+    note!("{way}");
+    if is_done(&preview) {
+        return Ok(Exit::Reached);
+    }
+    confirm::agree(session, "Continue?")?;
+    let Some(id) = create_and_execute(session, body, &preview, detach).await? else {
+        return Ok(Exit::NeedsOperator);
+    };
+    if detach {
+        note!("started plan {id}. To follow it, run `aegis-updates watch {id}`");
+        // A program reads it as it is now that it has begun.
+        if session.globals.output != Format::Table {
+            let shown: ShownPlan = session.client.get(&format!("/plans/{id}")).await?;
+            plan::print_shown(session, &shown);
+        }
+        return Ok(Exit::Reached);
+    }
+    watch::watch(session, &id, PlanStatus::Completed).await
+}
+
+/// Returns the plan's id, or `None` if the plan is left pending for an operator.
+pub(crate) async fn create_and_execute(
+    session: &Session,
+    mut body: CreatePlan,
+    preview: &Preview,
+    detach: bool,
+) -> Result<Option<String>, Failure> {
+    // What a web server says may have changed since.
+    body.sha256 = preview.sha256.map(|sha256| sha256.to_string());
+    body.archive_sha256 = preview.archive_sha256.map(|sha256| sha256.to_string());
+    let created: PlanWritten = session.client.post("/plan", &body).await?;
+    let id = created.plan.id().to_string();
+    let execute = Execute {
+        plan_id: id.clone(),
+        revision: match &created.plan {
+            Written::Whole(plan) => Some(plan.revision),
+            Written::Named { .. } => None,
+        },
+        basis: preview.basis,
+    };
+    let begun = begin(session, &execute, detach).await;
+    match &begun {
+        Ok(false) => return Ok(None),
+        // It is a colleague's work, too, by now.
+        Err(Failure::Client(Error::Refused(refused))) if refused.is_outdated() => {
+            note!(
+                "{id} was not started because it was edited in the meantime. To review the changes, run `aegis-updates plan diff {id}`"
+            );
+            note!("to start it with those changes, run `aegis-updates plan execute {id}`");
+            return Ok(None);
+        }
+        _ => {}
+    }
+    if let Err(failure) = begun {
+        let path = format!("/plans/{id}/cancel");
+        let cancelled = session.client.post::<PlanWritten>(&path, &Nothing {}).await;
+        if cancelled.is_err() {
+            note!(
+                "plan {id} was created but not started. To discard it, run `aegis-updates plan cancel {id}`"
+            );
+        }
+        return Err(failure);
+    }
+    Ok(Some(id))
+}
+
+fn is_done(preview: &Preview) -> bool {
+    let mut nodes = preview.waves.iter().flatten();
+    nodes.all(|node| node.already_there)
+}
+
+/// What would happen, or why nothing should.
+pub fn previewed(preview: &Preview, to: &str) -> Result<String, String> {
+    let red = problems(preview);
+    if !red.is_empty() {
+        return Err(format!("{to} cannot be rolled now\n  {}", red.join("\n  ")));
+    }
+    let mut nodes = preview.waves.iter().flatten();
+    let is_other = |node: &&PreviewNode| {
+        node.running
+            .as_deref()
+            .is_some_and(|runs| !version::same(runs, to))
+    };
+    if let Some(other) = nodes.find(|node| node.already_there && is_other(node)) {
+        let (node, runs) = (&other.node, other.running.as_deref().unwrap_or_default());
+        return Err(format!(
+            "this binary is not version {to}: {node} already runs it and reports version {runs}"
+        ));
+    }
+    if is_done(preview) {
+        return Ok(format!(
+            "nothing to do: all selected nodes already run {to}"
+        ));
+    }
+    let takes = told(preview.takes_ms);
+    let way = format!("Roll {}; takes about {takes}", way(preview, to));
+    Ok(with_cautions(way, &preview.cautions))
+}
+
+/// From where to where, and in which order.
+fn way(preview: &Preview, to: &str) -> String {
+    let nodes: Vec<_> = preview.waves.iter().flatten().collect();
+    let (there, moved): (Vec<&PreviewNode>, Vec<_>) =
+        nodes.iter().partition(|node| node.already_there);
+    let running: BTreeSet<_> = moved
+        .iter()
+        .filter_map(|node| node.running.as_deref())
+        .collect();
+    let running = running.into_iter().collect::<Vec<_>>().join(" and ");
+    let names: Vec<&str> = moved.iter().map(|node| node.node.as_str()).collect();
+    let bytes = moved.iter().find_map(|node| node.artifact_bytes);
+    let size = bytes.map_or_else(String::new, |_| format!(" ({})", output::size(&bytes)));
+    let there = match there.len() {
+        0 => String::new(),
+        count => format!("; {count} of {} nodes already up to date", nodes.len()),
+    };
+    let from = match running.is_empty() {
+        true => String::new(),
+        false => format!("{running} → "),
+    };
+    let nodes = few(&names);
+    let how = pace(preview);
+    format!("{from}{to}{size}, {how}: {nodes}{there}")
+}
+
+pub(crate) fn pace(preview: &Preview) -> String {
+    match preview.waves.as_slice() {
+        [wave] if wave.len() > 1 => "all at once".to_owned(),
+        [first, ..] if first.len() > 1 => format!("in {} waves", preview.waves.len()),
+        _ => "one node at a time".to_owned(),
+    }
+}
+
+/// Everything that speaks against it now, with what helps.
+pub(crate) fn problems(preview: &Preview) -> Vec<String> {
+    let mut found = Vec::new();
+    // What is refused runs no gate.
+    if let Some(refused) = &preview.refused {
+        return vec![format!("{refused}\n  help: {}", refused.remedy)];
+    }
+    let mut unfetched: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for node in preview.waves.iter().flatten() {
+        if let Some(error) = &node.artifact_error {
+            unfetched.entry(error).or_default().push(node.node.as_str());
+        }
+    }
+    for (error, nodes) in &unfetched {
+        found.push(format!("{} cannot fetch the release: {error}", few(nodes)));
+    }
+    if !found.is_empty() {
+        found.push(
+            "if the hosts cannot reach the server, upload the release with `aegis-updates roll VERSION --file FILE`, or import \
+             signed releases with `aegis-updates release archive import ARCHIVE`"
+                .to_owned(),
+        );
+    }
+    found.extend(preview.blocked.iter().map(|blocked| match blocked.gate {
+        Gate::Hold => format!(
+            "{}\n  to release your hold, run `aegis-updates cluster release-hold`. Add `--all` to release other operators' holds too",
+            blocked.detail
+        ),
+        _ => blocked.detail.clone(),
+    }));
+    found
+}
+
+/// Executes it, as soon as others approved it where that is asked for. `false`: it still waits for that.
+async fn begin(session: &Session, body: &Execute, detach: bool) -> Result<bool, Failure> {
+    loop {
+        match execute(session, body).await {
+            Err(Failure::Client(Error::Refused(refused))) if refused.is_not_approved() => {
+                if !approval::awaited(session, &body.plan_id, &refused, detach).await? {
+                    return Ok(false);
+                }
+            }
+            done => return done.map(|()| true),
+        }
+    }
+}
+
+/// Under a key of its own: the flag's belongs to the creation.
+async fn execute(session: &Session, body: &Execute) -> Result<(), Failure> {
+    let key = session.globals.idempotency_key.as_ref();
+    let key = key.map(|key| format!("{key}-execute"));
+    let client = &session.client;
+    client
+        .post_keyed::<PlanWritten>("/execute", body, key)
+        .await?;
+    Ok(())
+}
+
+pub(crate) fn with_cautions(text: String, cautions: &[String]) -> String {
+    let caution = |caution: &String| {
+        let lines = wrapped(&format!("warning: {caution}"), WIDTH, "    ");
+        lines.join("\n") + "\n"
+    };
+    cautions.iter().map(caution).collect::<String>() + &text
+}

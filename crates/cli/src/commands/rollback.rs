@@ -1,0 +1,264 @@
+//! `rollback`: which update is meant, what is asked before, and the way back to its end.
+
+use std::time::Duration;
+
+use aegis_updates_api::Nothing;
+use aegis_updates_api::client::Error;
+use aegis_updates_api::plan::PlanStatus;
+use aegis_updates_api::plans::{PlanWritten, Restorable, RollBack, ShownPlan, Written};
+use aegis_updates_api::summary::{NewestUpdate, Summary, Verdict};
+use aegis_updates_core::base::duration::told;
+use aegis_updates_core::base::ids::NodeName;
+use aegis_updates_core::base::text::few;
+use aegis_updates_core::decision::waiting::{Wait, WaitKind};
+use clap::Args;
+use tokio::time::{Instant, sleep};
+
+use super::roll::with_cautions;
+use super::watch;
+use crate::exit::{Exit, Failure};
+use crate::options::data_policy::DataArgs;
+use crate::output::confirm;
+use crate::output::term::note;
+use crate::{Done, Session};
+
+/// How long the way back waits for a host that still works on its node.
+const BUSY_MAX: Duration = Duration::from_secs(300);
+const AGAIN: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Args)]
+pub struct RollbackArgs {
+    /// Plan to roll back [default: the newest update]
+    plan: Option<String>,
+    /// Also restore the backups taken by `roll --snapshot`, losing later writes
+    ///
+    /// Cancels the update if it is still running, and works past the point of no return. Each
+    /// updated node is stopped, restored from its database backup and started on its previous
+    /// release. Every host needs a restore hook (`hooks.restore`).
+    #[arg(long, conflicts_with_all = ["accept_loss", "skip_rehearsal"])]
+    restore: bool,
+    #[command(flatten)]
+    data: DataArgs,
+}
+
+pub(crate) async fn run(session: &Session, args: RollbackArgs) -> Done {
+    match args.restore {
+        true => restore(session, args.plan).await,
+        false => rollback(session, args.plan, args.data).await,
+    }
+}
+
+/// Of a named plan, else of the newest update. Typed again it shows the way back that runs.
+pub(crate) async fn rollback(session: &Session, named: Option<String>, data: DataArgs) -> Done {
+    let summary: Summary = session.client.get("/summary").await?;
+    let is_meant = |update: &&NewestUpdate| {
+        let named = named.as_ref();
+        named.is_none_or(|named| *named == update.plan.to_string())
+    };
+    let meant = summary.newest_update.as_ref().filter(is_meant);
+    one_is_meant(&summary, meant.filter(|_| named.is_none()))?;
+    let id = match (meant, named.as_ref()) {
+        (None, Some(id)) => {
+            let ShownPlan { plan, .. } = session.client.get(&format!("/plans/{id}")).await?;
+            if let Some(left) = plan.takes_back {
+                let what = format!(
+                    "{id} is itself the rollback of {left}. To update again, run `aegis-updates roll VERSION`"
+                );
+                return Err(Failure::usage(what));
+            }
+            let what = plan.version.as_ref();
+            let what =
+                what.map_or_else(String::new, |version| format!(" (the update to {version})"));
+            confirm::agree(session, &format!("Roll back plan {id}{what}?"))?;
+            id.clone()
+        }
+        (None, None) => {
+            return Err(Failure::usage(
+                "nothing to roll back: no update has changed a node yet",
+            ));
+        }
+        // It is refused, with the reason: there is nothing to ask.
+        (Some(update), _) if update.past_no_return => update.plan.to_string(),
+        (Some(update), _) => {
+            let question = way_back(&summary, update);
+            if let Some(taking) = summary.way_back() {
+                note!("{question}");
+                if summary
+                    .progress
+                    .is_none_or(|progress| progress.plan != taking)
+                {
+                    return Ok(Exit::Reached);
+                }
+                return watch::watch(session, &taking.to_string(), PlanStatus::RolledBack).await;
+            }
+            confirm::agree(session, &question)?;
+            update.plan.to_string()
+        }
+    };
+    go_back(session, &id, &data.rollback()).await
+}
+
+/// `rollback --restore`. An update that is still live is cancelled first.
+async fn restore(session: &Session, named: Option<String>) -> Done {
+    let summary: Summary = session.client.get("/summary").await?;
+    let newest = summary.newest_update.as_ref().filter(|_| named.is_none());
+    one_is_meant(&summary, newest)?;
+    let id = named.or(newest.map(|update| update.plan.to_string()));
+    let id =
+        id.ok_or_else(|| Failure::usage("nothing to roll back: no update has changed a node yet"))?;
+    let path = format!("/plans/{id}/restore");
+    let Restorable { backups } = session.client.get(&path).await?;
+    let ShownPlan { plan, .. } = session.client.get(&format!("/plans/{id}")).await?;
+    let nodes: Vec<&str> = backups.keys().map(NodeName::as_str).collect();
+    let (version, began) = (
+        plan.version.unwrap_or_default(),
+        plan.executed_at.unwrap_or_default(),
+    );
+    let question = format!(
+        "Roll back {version} on {} and restore the database backups taken for {id}?",
+        few(&nodes)
+    );
+    let mut cautions = vec![format!(
+        "all writes to these nodes since the backups will be lost; {id} started at {began}"
+    )];
+    let is_live = plan.ended_at.is_none();
+    if is_live {
+        cautions.push(format!(
+            "{id} will be cancelled first; any node that it updates until then will also be restored"
+        ));
+    }
+    confirm::agree(session, &with_cautions(question, &cautions))?;
+    if is_live {
+        let cancel = format!("/plans/{id}/cancel");
+        let cancelled: PlanWritten = session.client.post(&cancel, &Nothing {}).await?;
+        if !matches!(cancelled.plan, Written::Whole(plan) if plan.ended_at.is_some()) {
+            watch::watch(session, &id, PlanStatus::Cancelled).await?;
+        }
+    }
+    watch::act(session, &path, &Nothing {}, |_| PlanStatus::RolledBack).await
+}
+
+async fn go_back(session: &Session, id: &str, body: &RollBack) -> Done {
+    let path = format!("/plans/{id}/rollback");
+    let until = Instant::now() + BUSY_MAX;
+    let (mut told, mut again) = (String::new(), false);
+    let was_live = is_live(session, id).await;
+    loop {
+        // Of a final plan another one, which does it, is answered.
+        let back = |_: &_| PlanStatus::RolledBack;
+        let done = watch::act(session, &path, body, back).await;
+        // The way back of a live plan leaves out a node that was skipped before. Once the plan has ended, it is taken too.
+        if matches!(done, Ok(Exit::PlanFailed)) && was_live && !again && is_left(session, id).await
+        {
+            note!("some nodes still run the new release; rolling them back now");
+            again = true;
+            continue;
+        }
+        let why = match &done {
+            Err(Failure::Client(Error::Refused(refused))) if refused.is_not_ready() => {
+                refused.body.error.clone()
+            }
+            _ => return done,
+        };
+        if Instant::now() >= until {
+            return done;
+        }
+        if why != told {
+            note!("waiting to start the rollback: {why}");
+            told = why;
+        }
+        sleep(AGAIN).await;
+    }
+}
+
+/// While something else is rolled than the newest update, nobody can guess what is to go back.
+fn one_is_meant(summary: &Summary, update: Option<&NewestUpdate>) -> Result<(), Failure> {
+    let Some(update) = update else {
+        return Ok(());
+    };
+    let live = summary.progress.iter().map(|progress| &progress.plan);
+    let mut others = live
+        .chain(&summary.beside)
+        .filter(|live| **live != update.plan && Some(**live) != update.taken_back_by);
+    match others.next() {
+        None => Ok(()),
+        Some(other) => Err(Failure::usage(format!(
+            "specify the plan to roll back: `aegis-updates rollback {other}` for the active plan, or \
+             `aegis-updates rollback {}` for the update to {}",
+            update.plan, update.to
+        ))),
+    }
+}
+
+/// Assumes so if the plan cannot be read.
+async fn is_live(session: &Session, id: &str) -> bool {
+    let shown: Result<ShownPlan, _> = session.client.get(&format!("/plans/{id}")).await;
+    !shown.is_ok_and(|shown| shown.plan.ended_at.is_some())
+}
+
+/// Some node still runs what this update brought.
+async fn is_left(session: &Session, id: &str) -> bool {
+    let summary: Result<Summary, _> = session.client.get("/summary").await;
+    let update = summary.ok().and_then(|summary| summary.newest_update);
+    update.is_some_and(|update| update.plan.to_string() == id && !update.back.is_empty())
+}
+
+/// What `rollback` asks; or, of an update that was taken back already, that there is nothing to ask.
+pub fn way_back(summary: &Summary, update: &NewestUpdate) -> String {
+    let (to, from) = (&update.to, &update.from);
+    let at_work = summary.progress.map(|progress| progress.plan);
+    match summary.way_back() {
+        Some(taking) if at_work == Some(taking) => {
+            return format!("{to} is already being rolled back by {taking}");
+        }
+        Some(taking) => {
+            return format!(
+                "{to} was already rolled back by {taking}.\nTo roll back an earlier update, find it with `aegis-updates plan list`\nand run `aegis-updates rollback PLAN`"
+            );
+        }
+        None => {}
+    }
+    if update.back.is_empty() {
+        return format!("No node runs {to} yet. Roll back {}?", update.plan);
+    }
+    let nodes: Vec<&str> = update.back.iter().map(NodeName::as_str).collect();
+    let (nodes, takes) = (few(&nodes), told(update.back_takes_ms));
+    // Going back is the answer to what is wrong with the cluster as a whole.
+    let is_of_node = |wait: &Wait| {
+        let mut nodes = summary.nodes.iter();
+        nodes.any(|node| wait.subject.as_deref() == Some(node.node.as_str()))
+    };
+    let pressing = summary.waits.iter();
+    let pressing = pressing.filter(|wait| wait.kind == WaitKind::NeedsPerson && is_of_node(wait));
+    let mut cautions: Vec<String> = pressing.map(|wait| wait.detail.clone()).collect();
+    if !update.gives_up_writes_on.is_empty() {
+        let nodes: Vec<&str> = update
+            .gives_up_writes_on
+            .iter()
+            .map(NodeName::as_str)
+            .collect();
+        cautions.push(format!(
+            "{to} changed the data format, so writes to {} since the update will be discarded",
+            few(&nodes)
+        ));
+    }
+    if let Some(why) = &update.back_to_revoked {
+        cautions.push(format!("{from}: {why}"));
+    }
+    if summary.verdict == Verdict::Starting {
+        cautions.push(summary.headline.clone());
+    }
+    let stay = summary
+        .nodes
+        .iter()
+        .filter(|node| node.version.as_ref() == Some(to) && !update.back.contains(&node.node));
+    let stay: Vec<&str> = stay.map(|node| node.node.as_str()).collect();
+    if !stay.is_empty() && !nodes.is_empty() {
+        let stay = few(&stay);
+        cautions.push(format!(
+            "{stay} will stay on {to}, which was installed by a different update"
+        ));
+    }
+    let question = format!("Roll back {nodes} from {to} to {from} (takes about {takes})?");
+    with_cautions(question, &cautions)
+}

@@ -1,0 +1,209 @@
+//! Scopes: groups of nodes that are rolled on their own.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use aegis_updates_api as api;
+use aegis_updates_api::plans::ShownPlan;
+use aegis_updates_api::scopes::{KeepScope, Partitions, Scope, Scopes, ShownScope};
+use aegis_updates_core::base::ids::NodeName;
+use aegis_updates_core::scopes::RollbackPreference;
+use aegis_updates_core::state_machine::standing::{Residency, Transition};
+use clap::Subcommand;
+
+use super::roll::{self, RollArgs};
+use super::{approval, rollback};
+use crate::args::Format;
+use crate::exit::{Exit, Failure};
+use crate::options::data_policy::DataArgs;
+use crate::output::term::note;
+use crate::output::{Column, columns, records};
+use crate::{Done, Session, output};
+
+#[derive(Debug, Subcommand)]
+pub enum Verbs {
+    /// Manage scopes: named groups of nodes that can be rolled separately
+    #[command(subcommand)]
+    Scope(ScopeVerb),
+}
+
+#[derive(Debug, Subcommand)]
+pub enum ScopeVerb {
+    /// List the scopes and the versions that they run
+    List,
+    /// Show a scope and the state of its newest update
+    Show {
+        /// Name of the scope
+        name: NodeName,
+    },
+    /// Create or replace a scope
+    ///
+    /// To update only its nodes, run `aegis-updates roll VERSION --scope NAME`.
+    Set {
+        /// Name of the scope
+        name: NodeName,
+        /// Nodes in the scope, separated by commas
+        #[arg(long, required = true, value_delimiter = ',', value_name = "NODE")]
+        nodes: Vec<NodeName>,
+        /// IDs of the tokens that must all approve an update of these nodes
+        ///
+        /// Separate IDs with commas. Each token must have a public key.
+        #[arg(long, value_delimiter = ',', value_name = "TOKEN")]
+        approvers: Vec<String>,
+        /// Rollback policy for a failed or revoked release [default: set by each plan]
+        #[arg(long, value_name = "POLICY")]
+        rollback: Option<RollbackPreference>,
+    },
+    /// Roll a release to a scope's nodes
+    ///
+    /// Use --in-flight to choose what happens to client requests that are in progress.
+    #[command(mut_arg("in_flight", |flag| flag.hide(false)))]
+    #[command(mut_arg("nodes", |flag| flag.hide(true).conflicts_with("name")))]
+    #[command(mut_arg("scope", |flag| flag.hide(true).conflicts_with("name")))]
+    Cutover {
+        /// Name of the scope
+        name: NodeName,
+        #[command(flatten)]
+        roll: Box<RollArgs>,
+    },
+    /// Approve a scope's pending update by signing it with your key
+    Approve {
+        /// Name of the scope
+        name: NodeName,
+        /// Your private key, which must match your token's public key
+        #[arg(long, value_name = "FILE")]
+        key: PathBuf,
+    },
+    /// Roll back a scope's newest update
+    Rollback {
+        /// Name of the scope
+        name: NodeName,
+        #[command(flatten)]
+        data: DataArgs,
+    },
+    /// List the hosts that were unreachable during a scope's newest update
+    ///
+    /// Also shows how long each host was unreachable.
+    Partitions {
+        /// Name of the scope
+        name: NodeName,
+    },
+    /// Delete a scope without affecting its nodes
+    Remove {
+        /// Name of the scope
+        name: NodeName,
+    },
+}
+
+const SCOPES: &[Column<Scope>] = columns![Scope:
+    "SCOPE" name, "NODES" nodes, "VERSIONS" versions, "STATE" transition as doing, "APPROVERS" approvers,
+    "ROLLBACK" rollback,
+];
+const SCOPE: &[Column<Scope>] = columns![Scope:
+    "scope" name, "nodes" nodes, "approvers" approvers, "rollback" rollback, "versions" versions,
+    "plan" plan, "target release" residency as spread, "state" transition as doing,
+    "failure" failure, "hard fork" partition_required,
+];
+
+pub async fn run(session: &Session, Verbs::Scope(verb): Verbs) -> Done {
+    let client = &session.client;
+    match verb {
+        ScopeVerb::List => {
+            let answer: Scopes = client.get("/scopes").await?;
+            output::rows(session.globals.output, &answer, &answer.scopes, SCOPES);
+            output::note_age(answer.stale_ms);
+        }
+        ScopeVerb::Show { name } => {
+            let ShownScope { scope, stale_ms } = client.get(&format!("/scopes/{name}")).await?;
+            output::fields(session.globals.output, &scope, &scope, SCOPE);
+            output::note_age(stale_ms);
+        }
+        ScopeVerb::Cutover { name, roll } => return roll::of_scope(session, name, *roll).await,
+        ScopeVerb::Approve { name, key } => return approve(session, &name, &key).await,
+        ScopeVerb::Rollback { name, data } => return take_back(session, &name, data).await,
+        ScopeVerb::Partitions { name } => partitions(session, &name).await?,
+        ScopeVerb::Set {
+            name,
+            nodes,
+            approvers,
+            rollback,
+        } => {
+            let approvers: BTreeSet<String> = approvers.into_iter().collect();
+            let body = KeepScope {
+                nodes: nodes.into_iter().collect(),
+                approvers: approvers.clone(),
+                rollback,
+            };
+            let path = format!("/scopes/{name}");
+            client.put::<api::Done>(&path, &body).await?;
+            note!("to update only these nodes, run `aegis-updates roll VERSION --scope {name}`");
+            if !approvers.is_empty() {
+                let names = approvers.into_iter().collect::<Vec<_>>().join(" and ");
+                note!(
+                    "updates of these nodes require approval from {names}; other approvals do not count"
+                );
+            }
+            if let Some(rollback) = rollback {
+                note!("{}", rollback.told());
+            }
+        }
+        ScopeVerb::Remove { name } => {
+            client
+                .delete::<api::Done>(&format!("/scopes/{name}"))
+                .await?;
+            note!("removed scope {name}; its nodes are unchanged");
+        }
+    }
+    Ok(Exit::Reached)
+}
+
+async fn shown(session: &Session, name: &NodeName) -> Result<Scope, Failure> {
+    let ShownScope { scope, .. } = session.client.get(&format!("/scopes/{name}")).await?;
+    Ok(scope)
+}
+
+async fn approve(session: &Session, name: &NodeName, key: &Path) -> Done {
+    let plan = shown(session, name).await?.to_approve();
+    approval::approve(session, &plan.map_err(Failure::usage)?.to_string(), key).await
+}
+
+async fn take_back(session: &Session, name: &NodeName, data: DataArgs) -> Done {
+    let scope = shown(session, name).await?;
+    let id = scope.newest_begun().map_err(Failure::usage)?;
+    let ShownPlan { plan, .. } = session.client.get(&format!("/plans/{id}")).await?;
+    let nodes = plan.nodes.iter().map(|node| &node.node);
+    scope.check_own(id, nodes).map_err(Failure::NotConfirmed)?;
+    rollback::rollback(session, Some(id.to_string()), data).await
+}
+
+async fn partitions(session: &Session, name: &NodeName) -> Result<(), Failure> {
+    let id = shown(session, name).await?.newest_begun();
+    let id = id.map_err(Failure::usage)?;
+    let path = format!("/scopes/{name}/partitions");
+    let found: Partitions = session.client.get(&path).await?;
+    match session.globals.output {
+        Format::Table if found.records.is_empty() => note!("no host was unreachable during {id}"),
+        Format::Table => output::line(&records::lines(&found.records).join("\n")),
+        format => output::rows(format, &found, &found.records, records::PLACES),
+    }
+    Ok(())
+}
+
+fn spread(residency: &Residency) -> String {
+    let words = match residency {
+        Residency::LegacyOnly => "on no nodes",
+        Residency::Coexisting => "on some nodes",
+        Residency::TargetOnly => "on all nodes",
+    };
+    words.to_owned()
+}
+
+fn doing(transition: &Transition) -> String {
+    let words = match transition {
+        Transition::Idle => "idle",
+        Transition::AwaitingCutover => "plan pending",
+        Transition::CuttingOver => "updating",
+        Transition::RollingBack => "rolling back",
+    };
+    words.to_owned()
+}

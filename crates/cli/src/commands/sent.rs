@@ -1,0 +1,133 @@
+//! A program on this machine that is sent to a member, from where every node takes it.
+
+use std::fs::File;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use aegis_updates_api::releases::{Artifact, Release, Releases};
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::plans::version;
+use aegis_updates_core::releases::platform;
+use aegis_updates_host::binary::archive;
+use aegis_updates_host::binary::fetch::source::RELEASE_MAX;
+use aegis_updates_host::binary::verify::digest_of;
+use aegis_updates_host::files::off_runtime;
+use aegis_updates_host::trust::carried;
+use tempfile::TempDir;
+
+use crate::Session;
+use crate::exit::Failure;
+
+/// Where every node gets it now, and by which digests.
+pub struct Sent {
+    pub url: String,
+    pub program: String,
+    /// In which the program lies.
+    pub archive: Option<String>,
+}
+
+pub async fn sent(session: &Session, file: PathBuf, version: &str) -> Result<Sent, Failure> {
+    send(session, file, version, "").await
+}
+
+/// The cluster remembers which version it is.
+pub async fn upload(session: &Session, file: PathBuf, version: &str) -> Result<Sent, Failure> {
+    let encoded: String = url::form_urlencoded::byte_serialize(version.as_bytes()).collect();
+    send(session, file, version, &format!("?version={encoded}")).await
+}
+
+async fn send(
+    session: &Session,
+    file: PathBuf,
+    version: &str,
+    query: &str,
+) -> Result<Sent, Failure> {
+    let signed = signed(session, &file, version).await?;
+    let file = match file.is_dir() {
+        true => lying_in(&file, version, signed)?,
+        false => file,
+    };
+    let path = file.clone();
+    let read = off_runtime(move || {
+        let file = File::open(&path)?;
+        if file.metadata()?.len() > RELEASE_MAX {
+            let why = format!("the file exceeds the maximum release size of {RELEASE_MAX} bytes");
+            return Err(io::Error::other(why));
+        }
+        let taken = signed.and_then(|signed| taken_out(&file, &signed));
+        let digest = taken
+            .as_ref()
+            .map_or_else(|| digest_of(&file), |(_, digest)| Ok(*digest))?;
+        Ok((taken.map(|(directory, _)| directory), digest))
+    });
+    let read = read.await;
+    let (taken, digest) =
+        read.map_err(|error| Failure::usage(format!("{}: {error}", file.display())))?;
+    if taken.is_none() && carried::metadata(&file).is_ok() {
+        let (shown, is_known) = (file.display(), signed.is_some());
+        return Err(Failure::usage(match is_known {
+            true => format!(
+                "{shown} does not contain the file of release {version}; \
+                 include the repository's `targets` directory in the archive"
+            ),
+            false => format!(
+                "{shown} is a release repository, but the cluster has no signed release {version}; \
+                 run `aegis-updates release archive import {shown}`. If the repository is not \
+                 trusted yet, first run `aegis-updates release trust ROOT --at URL`"
+            ),
+        }));
+    }
+    let file = taken
+        .as_ref()
+        .map_or(file, |directory| program_in(directory.path()));
+    let to = format!("/artifacts/{digest}{query}");
+    let artifact: Artifact = session.client.send_file(&to, &file).await?;
+    Ok(Sent {
+        url: artifact.binary_url,
+        program: artifact.sha256.to_string(),
+        archive: (artifact.sha256 != digest).then(|| digest.to_string()),
+    })
+}
+
+/// Of the files in a repository the one that is meant: what the trusted one has for this version.
+async fn signed(session: &Session, file: &Path, version: &str) -> Result<Option<Digest>, Failure> {
+    if !file.is_dir() && !File::open(file).is_ok_and(|file| archive::is_one(&file)) {
+        return Ok(None);
+    }
+    let known: Releases = session.client.get("/releases").await?;
+    let mut releases = known.releases.into_iter();
+    let is_it = |release: &Release| {
+        version::same(&release.version, version) && release.platform == platform()
+    };
+    Ok(releases.find(is_it).map(|release| release.file_sha256))
+}
+
+/// In the directory of a repository.
+fn lying_in(repository: &Path, version: &str, signed: Option<Digest>) -> Result<PathBuf, Failure> {
+    let absent = || {
+        let repository = repository.display();
+        Failure::usage(format!(
+            "{repository} contains no release {version} that is known to this cluster; \
+             run `aegis-updates release archive import {repository}`"
+        ))
+    };
+    let digest = signed.ok_or_else(absent)?.to_string();
+    let entries = std::fs::read_dir(repository.join("targets"));
+    let mut names = entries.into_iter().flatten().flatten();
+    let is_it = |name: &std::ffi::OsStr| name.to_string_lossy().starts_with(&digest);
+    let found = names.find(|entry| is_it(&entry.file_name()));
+    found.map(|entry| entry.path()).ok_or_else(absent)
+}
+
+/// `None`: it is not in there, and the member that gets the whole says what is.
+fn taken_out(archive: &File, wanted: &Digest) -> Option<(TempDir, Digest)> {
+    let directory = tempfile::tempdir().ok()?;
+    let path = program_in(directory.path());
+    let taken = archive::take_out(archive, &path, wanted).ok()??;
+    std::fs::rename(taken.path, path).ok()?;
+    Some((directory, *wanted))
+}
+
+fn program_in(directory: &Path) -> PathBuf {
+    directory.join("program")
+}

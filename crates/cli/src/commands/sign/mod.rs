@@ -1,0 +1,245 @@
+//! Signed releases, for those who make them. It needs no cluster.
+
+mod add;
+
+use std::path::PathBuf;
+
+pub use add::is_program;
+use aegis_updates_core::base::duration::Millis;
+use aegis_updates_core::plans::version;
+use aegis_updates_core::releases::certificate::Certificate;
+use aegis_updates_host::trust::keys;
+use aegis_updates_host::trust::make::Workshop;
+use aegis_updates_host::trust::publish::publish;
+use clap::{Args, Subcommand};
+use semver::Version;
+
+/// Works on files alone.
+#[derive(Debug, Subcommand)]
+pub enum Make {
+    /// Generate a signing key pair
+    Keygen {
+        /// File to write the private key to. The public key is written to FILE.pub
+        file: PathBuf,
+    },
+    /// Create an empty release repository
+    ///
+    /// The repository is a directory of static files in the TUF format, which any web server can
+    /// serve.
+    Init {
+        /// Directory to create the repository in
+        directory: PathBuf,
+        /// Root key, which determines who may sign. Keep it offline. Repeatable
+        #[arg(long, required = true, value_name = "FILE")]
+        root_key: Vec<PathBuf>,
+        /// Number of root keys that must sign a new root
+        #[arg(long, default_value_t = 1, value_name = "N")]
+        threshold: u64,
+        #[command(flatten)]
+        signing: Signing,
+    },
+    /// Sign a release and add it to a repository
+    #[command(visible_alias = "sign")]
+    Add(Box<add::Add>),
+    /// Copy a repository to a web server's directory
+    ///
+    /// The files are copied in an order that never exposes a partial update to a cluster.
+    Publish {
+        /// Repository directory
+        directory: PathBuf,
+        /// Directory that the web server serves
+        #[arg(value_name = "DESTINATION")]
+        to: PathBuf,
+    },
+    /// Print a signed certificate that you built a binary from a given commit
+    Certify(Certify),
+    /// Print a signed attestation that a binary was built in a TEE
+    ///
+    /// Verify the hardware evidence of the trusted execution environment (TEE) first. Add the
+    /// output to the release with the --certificate flag of `release add`.
+    Attest(Attest),
+    /// Revoke a signed release. Requires --reason
+    ///
+    /// Once the repository is published, clusters no longer roll the release, and a roll that is in
+    /// progress is rolled back.
+    Revoke {
+        /// Repository directory
+        directory: PathBuf,
+        /// Version of the release to revoke
+        #[arg(value_parser = version::asked)]
+        version: Version,
+        #[command(flatten)]
+        signing: Signing,
+    },
+    /// Mark a release as superseded by another
+    ///
+    /// Clusters roll the other release instead, unless they are too old for it. Nodes can keep
+    /// running the superseded release.
+    Supersede {
+        /// Repository directory
+        directory: PathBuf,
+        /// Version of the superseded release
+        #[arg(value_parser = version::asked)]
+        version: Version,
+        /// Version of the release that replaces it
+        #[arg(long, value_name = "VERSION", value_parser = version::asked)]
+        by: Version,
+        #[command(flatten)]
+        signing: Signing,
+    },
+    /// Renew the root and all signatures, or replace the release key
+    ///
+    /// Afterwards, only the keys given with --key can sign releases. Pass the current release key
+    /// to renew the root before it expires, or a new one to replace a lost or stolen key.
+    Rotate {
+        /// Repository directory
+        directory: PathBuf,
+        /// Root key of the repository. Repeat to meet the root's threshold
+        #[arg(long, required = true, value_name = "FILE")]
+        root_key: Vec<PathBuf>,
+        #[command(flatten)]
+        signing: Signing,
+    },
+    /// Renew the release signatures, but not the root, before they expire
+    ///
+    /// The root expires separately. Renew it with `release rotate`.
+    Renew {
+        /// Repository directory
+        directory: PathBuf,
+        #[command(flatten)]
+        signing: Signing,
+    },
+}
+
+#[derive(Debug, Args)]
+pub struct Certify {
+    /// Binary that you built
+    file: PathBuf,
+    /// Builder's private key. Hosts list its public key in `origins.builders`
+    #[arg(long, value_name = "FILE")]
+    key: PathBuf,
+    /// URI that identifies the builder
+    #[arg(long, value_name = "URI")]
+    builder: String,
+    /// URL of the source repository
+    #[arg(long, value_name = "URL")]
+    source: String,
+    /// Commit that the binary was built from
+    #[arg(long)]
+    commit: String,
+}
+
+#[derive(Debug, Args)]
+pub struct Attest {
+    /// Binary that was built in the TEE
+    file: PathBuf,
+    /// Verifier's private key. Hosts list its public key in `origins.tee_verifiers`
+    #[arg(long, value_name = "FILE")]
+    key: PathBuf,
+    /// URI that identifies the verifier
+    #[arg(long, value_name = "URI")]
+    verifier: String,
+    /// Hardware evidence that you verified. Only its SHA-256 is included
+    #[arg(long, value_name = "FILE")]
+    evidence: PathBuf,
+}
+
+#[derive(Debug, Args)]
+pub struct Signing {
+    /// Release key, which signs releases. Repeatable
+    #[arg(long, required = true, value_name = "FILE")]
+    key: Vec<PathBuf>,
+    /// Lifetime of the signatures. Clusters reject the repository once they expire
+    #[arg(long, default_value = "365d", value_name = "DURATION")]
+    lasts: Millis,
+}
+
+/// What was done, in a line.
+pub async fn make(verb: Make, reason: Option<&str>) -> Result<String, String> {
+    match verb {
+        Make::Keygen { file } => {
+            let public = keys::keygen(&file)?;
+            Ok(format!(
+                "wrote the private key to {} (keep it secret) and the public key to {}",
+                file.display(),
+                public.display()
+            ))
+        }
+        Make::Init {
+            directory,
+            root_key,
+            threshold,
+            signing,
+        } => {
+            let workshop = Workshop::new(directory);
+            let lasts = signing.lasts.as_duration();
+            let root = workshop
+                .init(&root_key, threshold, &signing.key, lasts)
+                .await?;
+            Ok(format!(
+                "created the repository; its root for `release trust` is {}",
+                root.display()
+            ))
+        }
+        Make::Add(asked) => add::add(*asked).await,
+        Make::Publish { directory, to } => publish(&directory, &to),
+        Make::Certify(asked) => certify(&asked).await,
+        Make::Attest(asked) => attest(&asked).await,
+        Make::Revoke {
+            directory,
+            version,
+            signing,
+        } => {
+            let why =
+                reason.ok_or("`--reason` is required to revoke a release; operators see it")?;
+            let (workshop, lasts) = (Workshop::new(directory), signing.lasts.as_duration());
+            workshop.revoke(&version, why, &signing.key, lasts).await?;
+            Ok(format!("revoked {version}"))
+        }
+        Make::Supersede {
+            directory,
+            version,
+            by,
+            signing,
+        } => {
+            let (workshop, lasts) = (Workshop::new(directory), signing.lasts.as_duration());
+            let done = workshop.supersede(&version, &by, &signing.key, lasts);
+            done.await?;
+            Ok(format!("{version} is superseded by {by}"))
+        }
+        Make::Rotate {
+            directory,
+            root_key,
+            signing,
+        } => {
+            let (workshop, lasts) = (Workshop::new(directory), signing.lasts.as_duration());
+            workshop.rotate(&root_key, &signing.key, lasts).await?;
+            Ok("renewed the root; only the keys given with --key can now sign releases".to_owned())
+        }
+        Make::Renew { directory, signing } => {
+            let workshop = Workshop::new(directory);
+            workshop
+                .renew(&signing.key, signing.lasts.as_duration())
+                .await?;
+            Ok(format!(
+                "renewed the release signatures for {}; the root was not renewed",
+                signing.lasts
+            ))
+        }
+    }
+}
+
+async fn certify(asked: &Certify) -> Result<String, String> {
+    let source = (asked.source.as_str(), asked.commit.as_str());
+    let certified = keys::certify(&asked.file, &asked.builder, source, &asked.key);
+    printed(&certified.await?)
+}
+
+async fn attest(asked: &Attest) -> Result<String, String> {
+    let attested = keys::attest(&asked.file, &asked.verifier, &asked.evidence, &asked.key);
+    printed(&attested.await?)
+}
+
+fn printed(certificate: &Certificate) -> Result<String, String> {
+    serde_json::to_string(certificate).map_err(|error| error.to_string())
+}

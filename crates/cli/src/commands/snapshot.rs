@@ -1,0 +1,179 @@
+//! Maintenance snapshots: what the cluster's records were, proven by a majority of the members.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use aegis_updates_api as api;
+use aegis_updates_api::snapshots::{
+    ProposeSnapshot, ShownSnapshot, Snapshot, SnapshotStatus, Snapshots,
+};
+use aegis_updates_core::base::ids::{NodeName, SnapshotId};
+use aegis_updates_core::base::text::few;
+use aegis_updates_core::journal::record::who;
+use clap::Subcommand;
+use tokio::time::{Instant, sleep};
+
+use crate::args::Format;
+use crate::exit::{Exit, Failure};
+use crate::output::term::{data, note};
+use crate::output::{Column, columns};
+use crate::{Done, Session, output};
+
+/// Members answer within milliseconds.
+const PAUSE: Duration = Duration::from_millis(200);
+
+#[derive(Debug, Subcommand)]
+pub enum Verbs {
+    /// Take and inspect snapshots of the cluster state
+    #[command(subcommand)]
+    Snapshot(SnapshotVerb),
+}
+
+#[derive(Debug, Subcommand)]
+pub enum SnapshotVerb {
+    /// Take a state snapshot to verify that the members agree on the cluster state
+    ///
+    /// Also prunes old finished plans. Changes to the cluster state are blocked briefly.
+    Propose {
+        /// Snapshot epoch that this snapshot ends [default: the next one]
+        #[arg(long)]
+        epoch: Option<u64>,
+        /// Take a database backup on every node first
+        #[arg(long)]
+        databases: bool,
+    },
+    /// List state snapshots, including aborted ones, newest first
+    List,
+    /// Abort a state snapshot that is waiting or in progress
+    Abort {
+        /// ID of the state snapshot
+        snapshot: SnapshotId,
+    },
+    /// Show the last snapshot epoch, pending snapshots and whether writes are blocked
+    Status,
+}
+
+const SNAPSHOTS: &[Column<Snapshot>] = &[
+    ("SNAPSHOT", |one| output::cell(&one.id)),
+    ("EPOCH", |one| output::cell(&one.epoch)),
+    ("STATUS", |one| output::cell(&one.status)),
+    ("PROPOSED", |one| output::cell(&one.proposed_at)),
+    ("BY", |one| who(&one.proposer).to_owned()),
+    ("CLUSTER STATE", found),
+];
+const SNAPSHOT: &[Column<Snapshot>] = columns![Snapshot:
+    "snapshot" id, "epoch" epoch, "status" status, "state matches" members, "state differs" differ,
+    "no response yet" missing, "digest" digest, "journal chain" chain, "database backups" backups as backups,
+    "detail" detail,
+];
+
+pub async fn run(session: &Session, Verbs::Snapshot(verb): Verbs) -> Done {
+    let (client, format) = (&session.client, session.globals.output);
+    match verb {
+        SnapshotVerb::Propose { epoch, databases } => {
+            let taken = take(
+                session,
+                ProposeSnapshot {
+                    epoch,
+                    databases,
+                    digest: None,
+                },
+            )
+            .await?;
+            output::fields(format, &taken, &taken, SNAPSHOT);
+            if taken.status.is_open() {
+                note!(
+                    "timed out, but the state snapshot is still in progress; to abort it, run \
+                     `aegis-updates snapshot abort {}`",
+                    taken.id
+                );
+                return Ok(Exit::StillRunning);
+            }
+            if taken.status == SnapshotStatus::Aborted {
+                return Ok(Exit::Refused);
+            }
+        }
+        SnapshotVerb::List => {
+            let answer: Snapshots = client.get("/snapshots").await?;
+            output::rows(format, &answer, &answer.snapshots, SNAPSHOTS);
+            output::note_age(answer.stale_ms);
+        }
+        SnapshotVerb::Abort { snapshot } => {
+            let path = format!("/snapshots/{snapshot}");
+            let api::Done { changed } = client.delete(&path).await?;
+            match changed {
+                true => note!("aborted state snapshot {snapshot}"),
+                false => note!("state snapshot {snapshot} has already ended"),
+            }
+        }
+        SnapshotVerb::Status => {
+            let answer: Snapshots = client.get("/snapshots").await?;
+            match format {
+                Format::Table => data(&format!(
+                    "Last snapshot: epoch {}\nPending proposals: {}\nWriter fence active: {}",
+                    answer.last_epoch, answer.pending, answer.fenced
+                )),
+                _ => output::rows(format, &answer, &answer.snapshots, SNAPSHOTS),
+            }
+        }
+    }
+    Ok(Exit::Reached)
+}
+
+/// A line for each thing that is to be said of it.
+fn found(snapshot: &Snapshot) -> String {
+    let groups = [
+        ("matches on", &snapshot.members),
+        ("DIFFERS on", &snapshot.differ),
+        ("no response from", &snapshot.missing),
+    ];
+    let groups = groups.into_iter().filter(|(_, nodes)| !nodes.is_empty());
+    let lines = groups.map(|(what, nodes)| {
+        let names: Vec<&str> = nodes.iter().map(NodeName::as_str).collect();
+        format!("{what} {}", few(&names))
+    });
+    let lines = lines.chain(snapshot.detail.clone());
+    output::cell(&lines.reduce(|all, line| all + "\n" + &line))
+}
+
+fn backups(backups: &BTreeMap<NodeName, Option<String>>) -> String {
+    let lines = backups
+        .iter()
+        .map(|(node, backup)| format!("{node}: {}", output::cell(backup)));
+    output::cell(&lines.reduce(|all, line| all + "\n" + &line))
+}
+
+/// Waits for its end, or until `--timeout`.
+pub(crate) async fn take(session: &Session, body: ProposeSnapshot) -> Result<Snapshot, Failure> {
+    let answer: ShownSnapshot = session.client.post("/snapshots", &body).await?;
+    let proposed = answer.snapshot;
+    if proposed.status == SnapshotStatus::Waiting {
+        let first = if body.databases {
+            "every database backup has finished and "
+        } else {
+            ""
+        };
+        note!(
+            "state snapshot {} is waiting until {first}no node is out of service",
+            proposed.id
+        );
+    }
+    ended(session, proposed).await
+}
+
+async fn ended(session: &Session, mut snapshot: Snapshot) -> Result<Snapshot, Failure> {
+    let end = session
+        .globals
+        .timeout
+        .map(|timeout| Instant::now() + timeout.as_duration());
+    while snapshot.status.is_open() && end.is_none_or(|end| Instant::now() < end) {
+        sleep(PAUSE).await;
+        let answer: Snapshots = session.client.get("/snapshots").await?;
+        let mut known = answer.snapshots.into_iter();
+        let found = known.find(|known| known.id == snapshot.id);
+        snapshot = found.ok_or_else(|| {
+            Failure::usage(format!("state snapshot {} no longer exists", snapshot.id))
+        })?;
+    }
+    Ok(snapshot)
+}

@@ -1,0 +1,381 @@
+//! The cluster at one look, and what it waits for: sentences and the commands that help, within the terminal's width.
+
+mod nodes;
+
+use std::collections::BTreeMap;
+use std::io::IsTerminal as _;
+
+use aegis_updates_api::plan::PlanStatus;
+use aegis_updates_api::plans::Explanation;
+use aegis_updates_api::summary::{NewestUpdate, Summary, Verdict};
+use aegis_updates_core::base::duration::told;
+use aegis_updates_core::base::text::few;
+use aegis_updates_core::decision::waiting::{Help, Wait, WaitKind};
+
+use super::compat;
+use crate::args::Format;
+use crate::exit::Exit;
+use crate::{Done, Session, output};
+
+/// What a terminal has at least, and the most that is read with ease.
+pub const WIDTH: usize = 100;
+const BAR: usize = 20;
+/// Of waits that are alike, as when a whole rack is silent.
+const ALIKE_MAX: usize = 5;
+
+pub(crate) async fn status(session: &Session) -> Done {
+    let summary: Summary = session.client.get("/summary").await?;
+    match session.globals.output {
+        Format::Table => {
+            let mut lines = screen(&summary, is_coloured());
+            lines.extend(stops(&summary));
+            print(&lines);
+        }
+        Format::Name => print_names(summary.nodes.iter().map(|node| node.node.as_str())),
+        format => output::document(format, &compat::status(session, &summary).await),
+    }
+    Ok(Exit::Reached)
+}
+
+/// Who looks because something is wrong must not have to search for it.
+fn stops(summary: &Summary) -> Vec<String> {
+    let moves = matches!(summary.verdict, Verdict::Updating | Verdict::Restarting);
+    let Some(progress) = summary.progress.filter(|_| moves) else {
+        return Vec::new();
+    };
+    let plans = std::iter::once(&progress.plan).chain(&summary.beside);
+    let stop = plans.map(|plan| format!("    to cancel {plan}:  aegis-updates plan cancel {plan}"));
+    let stop = match summary.beside.is_empty() {
+        true => vec![format!(
+            "    to cancel:  aegis-updates plan cancel {}",
+            progress.plan
+        )],
+        false => stop.collect(),
+    };
+    [vec![String::new()], stop].concat()
+}
+
+/// Of one plan, else of the whole cluster.
+pub(crate) async fn explain(session: &Session, named: Option<String>) -> Done {
+    let format = session.globals.output;
+    match named {
+        Some(id) => {
+            let answer: Explanation = session.client.get(&format!("/plans/{id}/explain")).await?;
+            match format {
+                Format::Table => print(&explained(&answer)),
+                Format::Name => print_names(answer.waits.iter().map(|wait| wait.code.as_str())),
+                _ => output::document(format, &answer),
+            }
+        }
+        None => {
+            let summary: Summary = session.client.get("/summary").await?;
+            match format {
+                Format::Table => print(&reasons(&summary)),
+                Format::Name => print_names(summary.waits.iter().map(|wait| wait.code.as_str())),
+                _ => output::document(format, &compat::explain(session, &summary).await),
+            }
+        }
+    }
+    Ok(Exit::Reached)
+}
+
+fn print_names<'a>(names: impl Iterator<Item = &'a str>) {
+    names.for_each(output::line);
+}
+
+fn print(lines: &[String]) {
+    output::line(&lines.join("\n"));
+}
+
+/// On stdout, where nobody has asked for plain text.
+pub fn is_coloured() -> bool {
+    let plain = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
+    !plain && std::io::stdout().is_terminal()
+}
+
+/// The verdict first, then a line a node, then what helps.
+pub fn screen(summary: &Summary, coloured: bool) -> Vec<String> {
+    let mut lines = wrapped(&first_line(summary), WIDTH, "    ");
+    if coloured && let Some(first) = lines.first_mut() {
+        let word = word(summary.verdict);
+        let colour = match summary.verdict {
+            Verdict::Ok => "32",
+            Verdict::Attention | Verdict::NoQuorum => "31",
+            Verdict::Updating
+            | Verdict::Restarting
+            | Verdict::Maintenance
+            | Verdict::GoingBack
+            | Verdict::Starting => "33",
+        };
+        *first = first.replacen(word, &format!("\x1b[1;{colour}m{word}\x1b[0m"), 1);
+    }
+    lines.extend(why_back(summary));
+    lines.push(String::new());
+    lines.extend(nodes::lines(&summary.nodes));
+    // Of what ends by itself only where something else would follow.
+    let passing = |wait: &&Wait| wait.kind == WaitKind::Passing && wait.left_ms.is_none();
+    let said: Vec<&Wait> = summary.waits.iter().filter(|wait| !passing(wait)).collect();
+    lines.extend(told_of(summary, &said));
+    // What is offered waits for nobody.
+    let is_offer = |wait: &&&Wait| wait.kind == WaitKind::Offer;
+    let is_quiet = summary.verdict == Verdict::Ok && said.iter().all(|wait| is_offer(&wait));
+    lines.extend(not_begun(summary, is_quiet));
+    if (is_quiet || summary.verdict == Verdict::Attention)
+        && let Some(update) = &summary.newest_update
+    {
+        lines.extend(newest(update, is_quiet));
+    }
+    lines
+}
+
+/// Else the line below it, about the update before, would be taken for this one.
+fn not_begun(summary: &Summary, is_quiet: bool) -> Vec<String> {
+    let Some(tried) = summary.not_begun.as_ref().filter(|_| is_quiet) else {
+        return Vec::new();
+    };
+    let (to, ago, why) = (&tried.to, told(tried.ended_ms_ago), &tried.why);
+    let text = format!("The roll of {to} failed {ago} ago, before any node was changed: {why}");
+    let mut lines = vec![String::new()];
+    lines.extend(wrapped(&text, WIDTH, "    "));
+    lines
+}
+
+/// What the first line says already is not said again, only what helps.
+fn told_of(summary: &Summary, waits: &[&Wait]) -> Vec<String> {
+    let mut lines = Vec::new();
+    let mut alike: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for (number, wait) in waits.iter().enumerate() {
+        let said = alike.entry(&wait.code).or_default();
+        said.extend(wait.subject.as_deref());
+        if said.len() > ALIKE_MAX {
+            continue;
+        }
+        lines.push(String::new());
+        match number == 0 && summary.verdict == Verdict::Attention {
+            true => lines.extend(helps(&wait.help)),
+            false => lines.extend(sentence(wait)),
+        }
+    }
+    for said in alike.values().filter(|said| said.len() > ALIKE_MAX) {
+        let (told, others) = said.split_at(ALIKE_MAX);
+        let like = told.first().unwrap_or(&"");
+        lines.push(String::new());
+        lines.extend(wrapped(
+            &format!("Same as {like}: {}.", few(others)),
+            WIDTH,
+            "    ",
+        ));
+    }
+    lines
+}
+
+fn first_line(summary: &Summary) -> String {
+    let mut line = format!("{}  {}", word(summary.verdict), summary.headline);
+    let moves = matches!(
+        summary.verdict,
+        Verdict::Updating | Verdict::Restarting | Verdict::GoingBack
+    );
+    let moves = moves && summary.beside.is_empty();
+    if let Some(progress) = summary.progress.filter(|one| moves && one.total > 0) {
+        let full = progress.done * BAR / progress.total.max(1);
+        let (done, total) = (progress.done, progress.total);
+        let bar = format!("{}>{}", "=".repeat(full), ".".repeat(BAR - full));
+        line.push_str(&format!("  [{bar}]  {done} of {total}"));
+        // A node that may go back is in nobody's plan.
+        let may_end = |wait: &Wait| wait.code == "host_working" && wait.next.is_some();
+        let left_ms = progress.left_ms.filter(|left_ms| *left_ms >= 1_000);
+        if let Some(left_ms) = left_ms.filter(|_| !summary.waits.iter().any(may_end)) {
+            line.push_str(&format!(", about {} left", told(left_ms)));
+        }
+    }
+    line
+}
+
+const fn word(verdict: Verdict) -> &'static str {
+    match verdict {
+        Verdict::Ok => "OK",
+        Verdict::Updating => "UPDATING",
+        Verdict::Restarting => "RESTARTING",
+        Verdict::Maintenance => "MAINTENANCE",
+        Verdict::GoingBack => "GOING BACK",
+        Verdict::Attention => "ATTENTION",
+        Verdict::Starting => "STARTING",
+        Verdict::NoQuorum => "NO QUORUM",
+    }
+}
+
+/// What the newest update did, and how it is undone: nobody has to.
+fn newest(update: &NewestUpdate, is_quiet: bool) -> Vec<String> {
+    let Some(ended_ms_ago) = update.ended_ms_ago else {
+        return Vec::new();
+    };
+    let NewestUpdate { from, to, by, .. } = update;
+    let ago = format!("{} ago", told(ended_ms_ago));
+    let came = match (&update.status, update.taken_back_by) {
+        _ if update.past_no_return => format!("{from} → {to}, {ago}, by {by} (irreversible)"),
+        (PlanStatus::RolledBack, _) => {
+            let why = update.detail.as_deref().map(|why| format!(": {why}"));
+            format!("{to} was rolled back {ago}{}", why.unwrap_or_default())
+        }
+        (_, Some(plan)) if update.back.is_empty() => {
+            format!("{to} was rolled back by {plan}, {ago}")
+        }
+        (_, Some(plan)) => format!("{to} was partially rolled back by {plan}, {ago}"),
+        (PlanStatus::Cancelled, _) if update.back.is_empty() => {
+            format!("{to} was cancelled {ago}, and no node runs it")
+        }
+        (PlanStatus::Failed, _) if update.back.is_empty() => {
+            format!("{to} failed {ago}, and no node runs it now")
+        }
+        (PlanStatus::Failed, _) => {
+            let why = update.detail.as_deref().unwrap_or("no reason was recorded");
+            format!("{from} → {to}, failed {ago}: {why}")
+        }
+        _ => format!("{from} → {to}, {ago}, by {by}"),
+    };
+    let mut lines = vec![String::new()];
+    lines.extend(wrapped(&format!("Last update: {came}"), WIDTH, "    "));
+    // Where something is wrong its own commands are enough.
+    if is_quiet {
+        lines.extend(let_in(update));
+    }
+    if is_quiet && !update.back.is_empty() {
+        // Named in full, because a later plan may have failed before it changed any node.
+        lines.push(format!(
+            "To roll back {to}:  aegis-updates rollback {}",
+            update.plan
+        ));
+    }
+    lines
+}
+
+/// How a release that never got healthy is rolled again.
+pub fn let_in(update: &NewestUpdate) -> Vec<String> {
+    let to = &update.to;
+    match update.in_quarantine {
+        true => vec![
+            format!("{to} is quarantined. To allow it to be rolled again, run:"),
+            format!("    aegis-updates release unquarantine {to} --reason TEXT"),
+        ],
+        false => Vec::new(),
+    }
+}
+
+/// What `explain` says of the whole cluster.
+pub fn reasons(summary: &Summary) -> Vec<String> {
+    let mut lines = wrapped(&first_line(summary), WIDTH, "    ");
+    let is_quiet = summary.waits.is_empty() && summary.verdict == Verdict::Ok;
+    if is_quiet {
+        lines.push("No update is in progress and no action is needed.".to_owned());
+    }
+    lines.extend(why_back(summary));
+    let waits: Vec<&Wait> = summary.waits.iter().collect();
+    lines.extend(told_of(summary, &waits));
+    // What it may come from.
+    if (is_quiet || summary.verdict == Verdict::Attention)
+        && let Some(update) = &summary.newest_update
+    {
+        lines.extend(newest(update, is_quiet));
+    }
+    lines
+}
+
+/// Of what leads back by itself, or was given a reason.
+fn why_back(summary: &Summary) -> Vec<String> {
+    let turned = summary.progress.map(|progress| progress.plan);
+    let update = summary.newest_update.as_ref();
+    let is_it = |update: &&NewestUpdate| {
+        turned.is_some() && [Some(update.plan), update.taken_back_by].contains(&turned)
+    };
+    let update = update.filter(is_it);
+    let why = update.and_then(|update| update.detail.as_ref());
+    match why.filter(|_| summary.verdict == Verdict::GoingBack) {
+        Some(why) => wrapped(&format!("Reason: {why}."), WIDTH, "    "),
+        None => Vec::new(),
+    }
+}
+
+fn explained(answer: &Explanation) -> Vec<String> {
+    let status = output::cell(&answer.status);
+    let is_said = |why: &&String| answer.waits.iter().any(|wait| wait.detail.contains(*why));
+    let why = answer.detail.as_ref().filter(|why| !is_said(why));
+    let why = why.map(|why| format!(": {why}"));
+    let first = format!("{} is {status}{}", answer.plan, why.unwrap_or_default());
+    let mut lines = wrapped(&first, WIDTH, "    ");
+    for wait in &answer.waits {
+        lines.push(String::new());
+        lines.extend(sentence(wait));
+    }
+    lines
+}
+
+/// What, since when, until when, what happens by itself, and what to type.
+pub fn sentence(wait: &Wait) -> Vec<String> {
+    // A node's name is written as it is.
+    let named = wait
+        .subject
+        .as_ref()
+        .is_some_and(|name| wait.detail.starts_with(name));
+    let mut text = match named {
+        true => wait.detail.clone(),
+        false => capital(&wait.detail),
+    };
+    if let Some(for_ms) = wait.for_ms.filter(|for_ms| *for_ms >= 1_000) {
+        text.push_str(&format!(" (for {})", told(for_ms)));
+    }
+    text.push('.');
+    if let Some(next) = &wait.next {
+        let when = wait.left_ms.map(|left_ms| format!("In {} ", told(left_ms)));
+        let sentence = capital(&format!("{}{next}.", when.unwrap_or_default()));
+        text.push_str(&format!(" {sentence}"));
+    }
+    let mut lines = wrapped(&text, WIDTH, "    ");
+    lines.extend(helps(&wait.help));
+    lines
+}
+
+fn capital(text: &str) -> String {
+    let mut letters = text.chars();
+    let first = letters.next().map(char::to_uppercase);
+    first.into_iter().flatten().chain(letters).collect()
+}
+
+/// A command stands on a line of its own where both do not fit on one, and is never broken.
+fn helps(help: &[Help]) -> Vec<String> {
+    let width = help.iter().map(|help| help.when.chars().count()).max();
+    let width = width.unwrap_or(0) + 1;
+    let fits = help
+        .iter()
+        .all(|help| 4 + width + 2 + help.command.len() <= WIDTH);
+    let line = |help: &Help| {
+        let when = format!("{}:", help.when);
+        match fits {
+            true => vec![format!("    {when:width$}  {}", help.command)],
+            false => vec![format!("    {when}"), format!("        {}", help.command)],
+        }
+    };
+    help.iter().flat_map(line).collect()
+}
+
+/// Breaks a text at its spaces; later lines begin with `indent`.
+pub fn wrapped(text: &str, width: usize, indent: &str) -> Vec<String> {
+    let mut lines = vec![String::new()];
+    let mut length = 0;
+    for (number, word) in text.split(' ').enumerate() {
+        let long = word.chars().count();
+        if number > 0 && length + 1 + long > width {
+            lines.push(indent.to_owned());
+            length = indent.len();
+        } else if number > 0 {
+            length += 1;
+            if let Some(line) = lines.last_mut() {
+                line.push(' ');
+            }
+        }
+        length += long;
+        if let Some(line) = lines.last_mut() {
+            line.push_str(word);
+        }
+    }
+    lines
+}

@@ -1,0 +1,88 @@
+//! The nodes in `status`: a line each, or of many the exceptions by name and the rest by their number.
+
+use std::collections::BTreeMap;
+
+use aegis_updates_api::summary::NodeState;
+use aegis_updates_core::base::duration::told;
+
+/// So many fit on a screen beside the verdict.
+const ALL_MAX: usize = 15;
+/// Of more, so many that are alike still have a line each.
+const ALIKE_MAX: usize = 3;
+
+pub fn lines(nodes: &[NodeState]) -> Vec<String> {
+    let rows = match nodes.len() <= ALL_MAX {
+        true => nodes.iter().map(row).collect(),
+        false => grouped(nodes),
+    };
+    let names = rows.iter().map(|[name, ..]| name.len()).max().unwrap_or(0);
+    let versions = rows
+        .iter()
+        .map(|[_, version, _]| version.len())
+        .max()
+        .unwrap_or(0);
+    let line = |[name, version, doing]: &[String; 3]| {
+        format!("  {name:names$}  {version:versions$}  {doing}")
+    };
+    rows.iter().map(line).collect()
+}
+
+/// What serves comes last, and else the rarest first.
+fn grouped(nodes: &[NodeState]) -> Vec<[String; 3]> {
+    let mut groups: BTreeMap<(&str, String), Vec<&NodeState>> = BTreeMap::new();
+    for node in nodes {
+        groups
+            .entry((&node.doing, version(node)))
+            .or_default()
+            .push(node);
+    }
+    let mut groups: Vec<_> = groups.into_iter().collect();
+    groups.sort_by_key(|((doing, _), alike)| (*doing == "serving", alike.len()));
+    let rows = groups
+        .into_iter()
+        .flat_map(|((doing, version), alike)| match alike.len() {
+            ..=ALIKE_MAX => alike.into_iter().map(row).collect(),
+            many => vec![[format!("{many} nodes"), version, doing.to_owned()]],
+        });
+    rows.collect()
+}
+
+fn row(node: &NodeState) -> [String; 3] {
+    let long = node.for_ms.filter(|for_ms| *for_ms >= 1_000);
+    let long = match node.left_ms.filter(|left_ms| *left_ms >= 1_000) {
+        Some(left_ms) => format!(" ({} left)", told(left_ms)),
+        None => long.map_or_else(String::new, |for_ms| format!(" ({})", told(for_ms))),
+    };
+    [
+        node.node.to_string(),
+        version(node),
+        format!("{}{long}", node.doing),
+    ]
+}
+
+fn version(node: &NodeState) -> String {
+    node.version.clone().unwrap_or_else(|| "-".to_owned())
+}
+
+#[test]
+fn of_a_thousand_the_exceptions_come_first() {
+    let node = |number| NodeState {
+        node: format!("db{number}").parse().unwrap(),
+        version: Some(if number < 400 { "1.1.0" } else { "1.0.0" }.to_owned()),
+        doing: if number == 977 {
+            "unhealthy"
+        } else {
+            "serving"
+        }
+        .to_owned(),
+        in_balancer: None,
+        for_ms: None,
+        left_ms: None,
+    };
+    let shown = [
+        "  db977      1.0.0  unhealthy",
+        "  400 nodes  1.1.0  serving",
+        "  599 nodes  1.0.0  serving",
+    ];
+    assert_eq!(lines(&(0..1_000).map(node).collect::<Vec<_>>()), shown);
+}

@@ -1,0 +1,157 @@
+//! Access tokens. A secret is printed once, when it is made, and kept nowhere.
+
+use std::path::{Path, PathBuf};
+
+use aegis_updates_api as api;
+use aegis_updates_api::tokens::{CreateToken, Lasting, Token, TokenMade, Tokens, Whoami};
+use aegis_updates_core::access::principal::Role;
+use aegis_updates_core::base::base64::Base64;
+use aegis_updates_core::base::duration::Millis;
+use clap::Subcommand;
+use rustls::pki_types::SubjectPublicKeyInfoDer;
+use rustls::pki_types::pem::PemObject as _;
+
+use crate::args::Format;
+use crate::exit::{Exit, Failure};
+use crate::output::term::note;
+use crate::output::{Column, columns, confirm};
+use crate::{Done, Session, output};
+
+#[derive(Debug, Subcommand)]
+pub enum Verbs {
+    /// Manage API tokens
+    #[command(subcommand)]
+    Token(TokenVerb),
+}
+
+#[derive(Debug, Subcommand)]
+pub enum TokenVerb {
+    /// Create a token and print its secret once
+    Create {
+        /// Role of the token: viewer, operator, approver or admin
+        ///
+        /// A viewer has read-only access. An operator can also roll releases, and therefore run
+        /// code on the hosts. An approver can read and approve plans. An admin can do all of this,
+        /// and manage members, settings and tokens.
+        #[arg(long)]
+        role: Role,
+        /// Lifetime of the token, such as 30d [default: 90d]
+        #[arg(long, value_name = "DURATION")]
+        ttl: Option<Millis>,
+        /// Name of the token, which the journal records [default: random]
+        #[arg(long)]
+        id: Option<String>,
+        /// Holder's public key from `release keygen`. Required to approve plans
+        #[arg(long, value_name = "FILE.pub")]
+        key: Option<PathBuf>,
+    },
+    /// List the tokens and their roles, without their secrets
+    List,
+    /// Replace a token's secret and print the new one once
+    ///
+    /// The old secret stops working immediately. The token keeps its ID, role and key.
+    Rotate {
+        /// ID of the token
+        id: String,
+        /// New lifetime of the token from now, such as 30d [default: 90d]
+        #[arg(long, value_name = "DURATION")]
+        ttl: Option<Millis>,
+    },
+    /// Revoke a token immediately
+    Revoke {
+        /// ID of the token
+        id: String,
+    },
+    /// Show the identity and role that you are authenticated with
+    Whoami,
+}
+
+const TOKENS: &[Column<Token>] = columns![Token:
+    "TOKEN" id, "GRANTS" grants, "ROLE" role, "VALID" valid, "EXPIRES" expires_at,
+    "REVOKED" revoked, "HAS KEY" signs,
+];
+const MADE: &[Column<TokenMade>] = columns![TokenMade:
+    "id" id,
+];
+const WHOAMI: &[Column<Whoami>] = columns![Whoami:
+    "principal" principal, "role" role, "kind" kind,
+];
+
+pub async fn run(session: &Session, Verbs::Token(verb): Verbs) -> Done {
+    let (client, format) = (&session.client, session.globals.output);
+    match verb {
+        TokenVerb::Create { role, ttl, id, key } => {
+            if role == Role::Approver && key.is_none() {
+                note!("warning: this token cannot sign approvals; create it with `--key FILE.pub`");
+            }
+            let body = CreateToken {
+                key: key.as_deref().map(public_key).transpose()?,
+                id,
+                role: role.to_string(),
+                ttl: ttl.map(|ttl| ttl.to_string()),
+            };
+            print_secret(session, &client.post("/tokens", &body).await?);
+        }
+        TokenVerb::List => {
+            let answer: Tokens = client.get("/tokens").await?;
+            output::rows(format, &answer, &answer.tokens, TOKENS);
+            output::note_age(answer.stale_ms);
+        }
+        TokenVerb::Rotate { id, ttl } => {
+            let Tokens { tokens, .. } = client.get("/tokens").await?;
+            let question =
+                format!("Rotate token {id}? Its current secret stops working immediately.");
+            // Of one that there is not, the cluster says so.
+            if tokens.iter().any(|token| token.id == id) {
+                confirm::agree(session, &question)?;
+            }
+            let ttl = ttl.map(|ttl| ttl.to_string());
+            let path = format!("/tokens/{id}/rotate");
+            print_secret(session, &client.post(&path, &Lasting { ttl }).await?);
+        }
+        TokenVerb::Revoke { id } => {
+            confirm::agree(session, &format!("Revoke token {id}?"))?;
+            client.delete::<api::Done>(&format!("/tokens/{id}")).await?;
+            note!("revoked token {id}");
+        }
+        TokenVerb::Whoami => {
+            let answer: Whoami = client.ask("/whoami").await?;
+            output::fields(format, &answer, &answer, WHOAMI);
+        }
+    }
+    Ok(Exit::Reached)
+}
+
+fn public_key(path: &Path) -> Result<Base64, Failure> {
+    let key = SubjectPublicKeyInfoDer::from_pem_file(path);
+    let key = key.map_err(|error| {
+        let path = path.display();
+        Failure::usage(format!(
+            "failed to read a public key from {path}: {error}; \
+             `aegis-updates release keygen FILE` writes one to FILE.pub"
+        ))
+    })?;
+    Ok(key.to_vec().into())
+}
+
+/// The secret alone on stdout, so that it can go straight into a file.
+pub fn print_secret(session: &Session, made: &TokenMade) {
+    if session.globals.output != Format::Table {
+        output::fields(session.globals.output, made, made, MADE);
+        return;
+    }
+    let id = &made.id;
+    match &made.secret {
+        Some(secret) => {
+            let until = output::cell(&made.expires_at);
+            note!("token {id} expires at {until}; its secret is shown only once:");
+            output::line(secret);
+        }
+        None => {
+            note!(
+                "token {id} was created by an earlier request with this idempotency key; \
+                 its secret cannot be shown again"
+            )
+        }
+    }
+}

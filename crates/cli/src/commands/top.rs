@@ -1,0 +1,157 @@
+//! Looking: the whole cluster at once, what a plan waits for, versions.
+
+use aegis_updates_api::cluster::Cluster;
+use aegis_updates_api::nodes::{Node, NodeVersion, Nodes, Versions};
+use aegis_updates_api::plan::{Plan, PlanStatus};
+use aegis_updates_api::plans::Plans;
+use clap::Subcommand;
+use serde::Serialize;
+
+use super::{plan, status, watch};
+use crate::args::Format;
+use crate::exit::Exit;
+use crate::output::term::note;
+use crate::output::{Column, columns};
+use crate::{Done, Session, output};
+
+#[derive(Debug, Subcommand)]
+pub enum Verbs {
+    /// Show the state of the cluster and its nodes
+    ///
+    /// The output starts with the cluster's state: OK, UPDATING, RESTARTING, GOING BACK (a rollback
+    /// is running), MAINTENANCE, ATTENTION, STARTING or NO QUORUM. The exit status is 0 in every
+    /// state.
+    Status {
+        /// Show detailed tables for the cluster, its nodes and the current plan
+        #[arg(short, long)]
+        verbose: bool,
+    },
+    /// Explain what the cluster is waiting for and what to do about it
+    ///
+    /// Shows each condition, what will happen automatically, and the commands that resolve it.
+    Explain {
+        /// Plan to explain [default: the whole cluster]
+        plan: Option<String>,
+    },
+    /// Follow a plan until it ends or needs an operator
+    ///
+    /// Ctrl-C detaches and leaves the plan running. With `-o json`, prints each event as one line
+    /// of JSON.
+    Watch {
+        /// Plan to follow [default: the active plan, or else the newest]
+        plan: Option<String>,
+    },
+    /// Show the versions of every node and of this CLI
+    Version,
+    /// Inspect updates in progress
+    #[command(subcommand)]
+    Upgrade(UpgradeVerb),
+}
+
+#[derive(Debug, Subcommand)]
+pub enum UpgradeVerb {
+    /// Show how many nodes have the release ready and how many are required
+    Status,
+}
+
+const CLUSTER: &[Column<Cluster>] = columns![Cluster:
+    "cluster" cluster, "leader" leader, "term" term, "active plans" live_plans,
+    "plaintext" asked.insecure_plaintext,
+];
+const NODES: &[Column<Node>] = columns![Node:
+    "NODE" node, "VERSION" version, "HEALTHY" healthy, "READY" ready, "LEADER" leads, "VOTER" voter,
+    "REACHABLE" reachable, "STEP" step, "DRIFTED" drifted,
+];
+const VERSIONS: &[Column<NodeVersion>] = columns![NodeVersion:
+    "NODE" name, "VERSION" version, "SHA256" binary_hash, "DAEMON" updater_version,
+    "REACHABLE" reachable,
+];
+
+#[derive(Serialize)]
+struct All<'a> {
+    cluster: &'a Cluster,
+    nodes: &'a [Node],
+    plan: &'a Option<Plan>,
+}
+
+pub async fn run(session: &Session, verbs: Verbs) -> Done {
+    match verbs {
+        Verbs::Status { verbose: true } => all(session).await,
+        Verbs::Status { verbose: false } => status::status(session).await,
+        Verbs::Explain { plan } => status::explain(session, plan).await,
+        Verbs::Watch { plan } => {
+            let id = plan::meant(session, plan).await?;
+            match session.globals.output {
+                Format::Json => watch::as_lines(session, &id).await,
+                _ => watch::watch(session, &id, PlanStatus::Completed).await,
+            }
+        }
+        Verbs::Upgrade(UpgradeVerb::Status) => upgrades(session).await,
+        Verbs::Version => version(session).await,
+    }
+}
+
+/// Everything that is known, in tables.
+async fn all(session: &Session) -> Done {
+    let cluster: Cluster = session.client.get("/cluster").await?;
+    let Nodes { nodes, .. } = session.client.get("/nodes").await?;
+    let plan = plan::current(session, &cluster).await?;
+    let whole = All {
+        cluster: &cluster,
+        nodes: &nodes,
+        plan: &plan,
+    };
+    let format = session.globals.output;
+    if format != Format::Table {
+        output::rows(format, &whole, &nodes, NODES);
+        return Ok(Exit::Reached);
+    }
+    output::fields(format, &whole, &cluster, CLUSTER);
+    output::line("");
+    output::rows(format, &whole, &nodes, NODES);
+    if let Some(plan) = &plan {
+        output::line("");
+        plan::print(session, &whole, plan);
+    }
+    output::note_age(cluster.stale_ms);
+    Ok(Exit::Reached)
+}
+
+async fn upgrades(session: &Session) -> Done {
+    let mut answer: Plans = session.client.get("/plans").await?;
+    answer.plans.retain(|plan| {
+        plan.version.is_some() && plan.executed_at.is_some() && plan.ended_at.is_none()
+    });
+    match session.globals.output {
+        Format::Table if answer.plans.is_empty() => note!("no update is in progress"),
+        Format::Table => {
+            for plan in &answer.plans {
+                let (version, ready, all) = (
+                    output::cell(&plan.version),
+                    plan.ready_count(),
+                    plan.nodes.len(),
+                );
+                output::line(&format!(
+                    "Upgrade: version {version}\n  Ready devices: {ready}/{all}\n  Threshold: {all}"
+                ));
+            }
+        }
+        format => output::document(format, &answer),
+    }
+    output::note_age(answer.stale_ms);
+    Ok(Exit::Reached)
+}
+
+async fn version(session: &Session) -> Done {
+    let answer: Versions = session.client.get("/version").await?;
+    output::rows(session.globals.output, &answer, &answer.nodes, VERSIONS);
+    if session.globals.output == Format::Table {
+        let agree = match answer.agree {
+            true => "all nodes run the same release",
+            false => "the nodes do not all report the same release",
+        };
+        note!("{agree}; this CLI is version {}", env!("CARGO_PKG_VERSION"));
+    }
+    output::note_age(answer.stale_ms);
+    Ok(Exit::Reached)
+}

@@ -1,0 +1,429 @@
+//! Follows a plan from member to member until it ends or needs somebody: on a terminal by one screen that is drawn
+//! again each second, elsewhere by a line for each event. All that goes to stderr; what came of it, to stdout.
+
+use std::io::IsTerminal as _;
+use std::time::Duration;
+
+use aegis_updates_api::client::Error;
+use aegis_updates_api::journal::{Event, Place, Record};
+use aegis_updates_api::plan::{Plan, PlanStatus};
+use aegis_updates_api::plans::{PlanWritten, ShownPlan};
+use aegis_updates_api::summary::{Summary, Verdict};
+use aegis_updates_core::base::duration::told;
+use aegis_updates_core::journal::fact::Fact;
+use aegis_updates_core::plans::progress::Step;
+use aegis_updates_core::plans::spec::Kind;
+use serde::Serialize;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use super::{drain, journal, plan, status};
+use crate::args::Format;
+use crate::exit::{Exit, Failure};
+use crate::output::records;
+use crate::output::term::{data, erase, note, remark};
+use crate::{Done, Session, output};
+
+/// Before the next member is tried, when one was lost.
+const PAUSE: Duration = Duration::from_millis(300);
+/// Between two screens.
+const SECOND: Duration = Duration::from_secs(1);
+/// A member that is well says every few seconds that it is there.
+const SILENCE_MAX: Duration = Duration::from_secs(15);
+/// Where nothing was told for so long, what is waited for is.
+const QUIET_MAX: Duration = Duration::from_secs(30);
+/// Without any member for so long, the plan cannot be watched from here.
+const LOST_MAX: Duration = Duration::from_secs(60);
+
+/// `asked`: the end that is what was asked for.
+pub(crate) async fn watch(session: &Session, id: &str, asked: PlanStatus) -> Done {
+    run(session, id, asked, Progress::default()).await
+}
+
+/// Asks for something, and follows the plan that it is about from there: what that did before was told before.
+pub(crate) async fn act(
+    session: &Session,
+    path: &str,
+    body: &impl Serialize,
+    asked: impl FnOnce(&PlanWritten) -> PlanStatus,
+) -> Done {
+    let last = journal::newest(session).await.unwrap_or_default();
+    let answer: PlanWritten = session.client.post(path, body).await?;
+    let told = Progress {
+        last,
+        ..Progress::default()
+    };
+    let id = answer.plan.id().to_string();
+    run(session, &id, asked(&answer), told).await
+}
+
+/// For programs: each event is a line of JSON on stdout.
+pub(crate) async fn as_lines(session: &Session, id: &str) -> Done {
+    let told = Progress {
+        as_lines: true,
+        ..Progress::default()
+    };
+    run(session, id, PlanStatus::Completed, told).await
+}
+
+async fn run(session: &Session, id: &str, asked: PlanStatus, told: Progress) -> Done {
+    // Whoever gives no answer now, or an old one, is borne with below.
+    if let Ok(known) = shown(session, id).await
+        && known.stale_ms.is_none()
+        && known.plan.status == PlanStatus::Pending
+    {
+        note!(
+            "{id} has not started. To see what it is waiting for, run `aegis-updates explain {id}`"
+        );
+        return Ok(Exit::NeedsOperator);
+    }
+    let end = session
+        .globals
+        .timeout
+        .map(|timeout| Instant::now() + timeout.as_duration());
+    let timed_out = async {
+        match end {
+            Some(end) => sleep_until(end).await,
+            None => std::future::pending().await,
+        }
+    };
+    let as_lines = told.as_lines;
+    tokio::select! {
+        // First, so that it listens before a line is printed.
+        biased;
+        _ = tokio::signal::ctrl_c() => {
+            note!("detached; the plan is still running. To reattach, run `aegis-updates watch {id}`");
+            Ok(Exit::StillRunning)
+        }
+        outcome = follow(session, id, told) => {
+            let shown = outcome?;
+            if as_lines {
+                return Ok(Exit::of_plan(&shown.plan, asked));
+            }
+            if session.globals.output == Format::Table {
+                let summary = session.client.get::<Summary>("/summary").await.ok();
+                output::line(&receipt(&shown.plan, summary.as_ref()).join("\n"));
+            } else {
+                plan::print_shown(session, &shown);
+            }
+            Ok(Exit::of_plan(&shown.plan, asked))
+        }
+        () = timed_out => {
+            note!("timed out; the plan is still running. To reattach, run `aegis-updates watch {id}`");
+            Ok(Exit::StillRunning)
+        }
+    }
+}
+
+/// The plan as it is when there is nothing more to wait for.
+async fn follow(session: &Session, id: &str, told: Progress) -> Result<ShownPlan, Failure> {
+    match std::io::stderr().is_terminal() && !told.as_lines {
+        true => redraw(session, id).await,
+        false => read_events(session, id, told).await,
+    }
+}
+
+/// Since when no member has answered.
+#[derive(Default)]
+struct Lost(Option<Instant>);
+
+impl Lost {
+    /// `Err`: a refusal that stays one, or too long without an answer.
+    fn bear(&mut self, error: Error) -> Result<(), Failure> {
+        let stays =
+            matches!(&error, Error::Refused(refused) if !matches!(refused.status, 429 | 503));
+        let since = self.0.get_or_insert_with(Instant::now);
+        match stays || since.elapsed() > LOST_MAX {
+            true => Err(error.into()),
+            false => Ok(()),
+        }
+    }
+}
+
+async fn redraw(session: &Session, id: &str) -> Result<ShownPlan, Failure> {
+    let mut screen = Screen::default();
+    let mut lost = Lost::default();
+    loop {
+        let looked = async {
+            let shown = shown(session, id).await?;
+            let summary: Summary = session.client.get("/summary").await?;
+            Ok::<_, Error>((shown, summary))
+        };
+        match looked.await {
+            Ok((shown, summary)) => {
+                lost = Lost::default();
+                if !goes_on(&shown.plan) {
+                    screen.clear();
+                    return Ok(shown);
+                }
+                screen.draw(&status::screen(&summary, status::is_coloured()));
+            }
+            Err(error) => {
+                lost.bear(error)?;
+                session.client.turn();
+            }
+        }
+        sleep(SECOND).await;
+    }
+}
+
+/// Lines that take the place of those before.
+#[derive(Default)]
+struct Screen(usize);
+
+impl Screen {
+    /// A line that is too long for the terminal is cut, since a broken one would be two to erase.
+    fn draw(&mut self, lines: &[String]) {
+        self.clear();
+        remark(&format!("\x1b[?7l{}\x1b[?7h", lines.join("\n")));
+        self.0 = lines.len();
+    }
+
+    fn clear(&mut self) {
+        if self.0 > 0 {
+            erase(self.0);
+        }
+        self.0 = 0;
+    }
+}
+
+/// What came of it, what it cost, and how it is undone.
+pub fn receipt(plan: &Plan, summary: Option<&Summary>) -> Vec<String> {
+    let id = plan.id;
+    if plan.is_drained() {
+        return drain::receipt(plan);
+    }
+    let took = plan
+        .took_ms
+        .map_or_else(String::new, |ms| format!(" after {}", told(ms)));
+    let why = plan.detail.as_ref().map(|why| format!(": {why}"));
+    let why = why.unwrap_or_default();
+    let versions: Vec<&str> = plan.versions.keys().map(String::as_str).collect();
+    let versions = versions.join(" and ");
+    let is_done = matches!(plan.status, PlanStatus::Completed | PlanStatus::RolledBack);
+    let came = match plan.status {
+        PlanStatus::Completed if plan.kind == Kind::Drain => {
+            format!("Done{took}: {} back in rotation.", nodes_of(plan))
+        }
+        PlanStatus::Completed => {
+            let version = plan.version.as_ref().unwrap_or(&versions);
+            format!("Done{took}: {} on {version}.", nodes_of(plan))
+        }
+        PlanStatus::RolledBack => format!("Rolled back to {versions}{took}{why}"),
+        PlanStatus::Failed => format!("{id} failed{took}{why}"),
+        PlanStatus::Cancelled => format!("{id} was cancelled{took}{why}"),
+        // The screen below says why.
+        PlanStatus::Paused
+            if summary
+                .zip(plan.detail.as_ref())
+                .is_some_and(|(summary, why)| summary.headline.contains(why)) =>
+        {
+            format!("{id} is paused.")
+        }
+        PlanStatus::Paused => format!("{id} is paused{why}"),
+        status => format!("{id} is {status:?}{why}"),
+    };
+    let mut lines = status::wrapped(&came, status::WIDTH, "    ");
+    lines.extend(crate::options::data_policy::notes(plan));
+    let cost = &plan.cost;
+    // A node that is still out is counted when the plan ends.
+    if cost.away_most > 0 && plan.ended_at.is_some() {
+        let most = cost.away_most;
+        let longest = told(cost.away_longest_ms);
+        lines.push(format!(
+            "Out of rotation: at most {most} at a time, for up to {longest}."
+        ));
+    }
+    let can_be_undone = plan.kind == Kind::Update && plan.point_of_no_return.is_none();
+    if plan.status == PlanStatus::Completed && can_be_undone && cost.away_most > 0 {
+        let flags = crate::options::data_policy::rollback_flags(plan);
+        lines.push(format!("To roll back:  aegis-updates rollback {id}{flags}"));
+    }
+    let is_well = |summary: &Summary| is_done && summary.verdict == Verdict::Ok;
+    let update = summary.filter(|summary| is_well(summary));
+    let update = update.and_then(|summary| summary.newest_update.as_ref());
+    if let Some(update) = update.filter(|update| update.plan == id) {
+        lines.extend(status::let_in(update));
+    }
+    if let Some(summary) = summary.filter(|summary| !is_well(summary)) {
+        lines.push(String::new());
+        lines.extend(status::screen(summary, status::is_coloured()));
+    }
+    lines
+}
+
+async fn read_events(
+    session: &Session,
+    id: &str,
+    mut progress: Progress,
+) -> Result<ShownPlan, Failure> {
+    let mut lost = Lost::default();
+    loop {
+        match session.client.events(id, progress.last).await {
+            Ok(stream) => {
+                if progress.read(session, id, stream).await? {
+                    lost = Lost::default();
+                }
+            }
+            Err(error) => lost.bear(error)?,
+        }
+        if let Ok(shown) = shown(session, id).await
+            && !goes_on(&shown.plan)
+        {
+            return Ok(shown);
+        }
+        session.client.turn();
+        sleep(PAUSE).await;
+    }
+}
+
+fn goes_on(plan: &Plan) -> bool {
+    Exit::of_plan(plan, PlanStatus::Completed) == Exit::StillRunning
+}
+
+async fn rests(session: &Session, id: &str) -> bool {
+    let shown = shown(session, id).await;
+    shown.is_ok_and(|shown| !goes_on(&shown.plan))
+}
+
+async fn shown(session: &Session, id: &str) -> Result<ShownPlan, Error> {
+    session.client.get(&format!("/plans/{id}")).await
+}
+
+/// Puts what happens to a plan into lines.
+#[derive(Default)]
+pub struct Teller {
+    told: Option<String>,
+}
+
+impl Teller {
+    /// `None` where there is nothing new to say: a plan that is paused and goes on tells some things again.
+    pub fn tell(&mut self, record: &Record) -> Option<String> {
+        let fact = record.fact.known().filter(concerns)?;
+        let told = fact
+            .sentence()
+            .filter(|what| self.told.as_ref() != Some(what))?;
+        self.told = Some(told);
+        Some(records::line(record))
+    }
+}
+
+#[derive(Default)]
+struct Progress {
+    /// The last event's place: another member goes on after it.
+    last: Option<Place>,
+    teller: Teller,
+    as_lines: bool,
+    quiet_since: Option<Instant>,
+}
+
+impl Progress {
+    /// Reads until the stream ends, or the plan stands still for somebody; true when anything came.
+    async fn read(
+        &mut self,
+        session: &Session,
+        id: &str,
+        mut stream: reqwest::Response,
+    ) -> Result<bool, Failure> {
+        let mut buffer = String::new();
+        let mut came = false;
+        while let Ok(Ok(Some(chunk))) = timeout(SILENCE_MAX, stream.chunk()).await {
+            came = true;
+            buffer.push_str(&String::from_utf8_lossy(&chunk));
+            while let Some(end) = buffer.find("\n\n") {
+                let event: String = buffer.drain(..end + 2).collect();
+                if self.event(session, id, &event).await {
+                    return Ok(came);
+                }
+            }
+            self.explain(session).await;
+        }
+        Ok(came)
+    }
+
+    /// Whoever reads a log of this later wants to know why nothing happened.
+    async fn explain(&mut self, session: &Session) {
+        let since = *self.quiet_since.get_or_insert_with(Instant::now);
+        if self.as_lines || since.elapsed() < QUIET_MAX {
+            return;
+        }
+        self.quiet_since = None;
+        if let Ok(summary) = session.client.get::<Summary>("/summary").await {
+            remark(&status::reasons(&summary).join("\n"));
+        }
+    }
+
+    /// True when nothing more is to be awaited.
+    async fn event(&mut self, session: &Session, id: &str, text: &str) -> bool {
+        let event = Event::read(text);
+        if event.is_end() {
+            return true;
+        }
+        self.last = event.id.or(self.last);
+        if let Some(line) = event.data.as_ref().filter(|_| self.as_lines) {
+            data(line);
+        }
+        // A fact that only a newer member knows says nothing here.
+        let known = event.record().and_then(|record| {
+            let fact = record.fact.known()?;
+            Some((record, fact))
+        });
+        let Some((record, fact)) = known else {
+            return false;
+        };
+        if let Some(line) = self.teller.tell(&record).filter(|_| !self.as_lines) {
+            remark(&line);
+            self.quiet_since = None;
+        }
+        match fact {
+            Fact::NodeStatus { to, .. } if to == "Updated" && !self.as_lines => {
+                estimate(session).await;
+                false
+            }
+            // Old events of a plan that went on since are told as well, so the plan itself is asked.
+            Fact::PlanStatus { to, .. } if to == "Paused" => rests(session, id).await,
+            Fact::StepEntered {
+                step: Step::Drained,
+                ..
+            } => rests(session, id).await,
+            _ => false,
+        }
+    }
+}
+
+/// By name where that is short.
+fn nodes_of(plan: &Plan) -> String {
+    let names: Vec<&str> = plan.nodes.iter().map(|node| node.node.as_str()).collect();
+    match names.len() {
+        ..=5 => names.join(", "),
+        many => format!("{many} nodes"),
+    }
+}
+
+/// What happens to the plan, and to its nodes while it runs; not how they once joined, or who leads.
+fn concerns(fact: &Fact) -> bool {
+    let of_plan = fact.about().0.is_some();
+    of_plan
+        || matches!(
+            fact,
+            Fact::Reverted { .. }
+                | Fact::ExternalChange { .. }
+                | Fact::ActedIsolated { .. }
+                | Fact::HandoffFailed { .. }
+                | Fact::Alarm { .. }
+        )
+}
+
+async fn estimate(session: &Session) {
+    let summary: Result<Summary, _> = session.client.get("/summary").await;
+    if let Ok(Summary {
+        progress: Some(progress),
+        ..
+    }) = summary
+    {
+        let left = progress
+            .left_ms
+            .map(|left| format!(", about {} left", told(left)));
+        let left = left.unwrap_or_default();
+        note!("{} of {} nodes done{left}", progress.done, progress.total);
+    }
+}

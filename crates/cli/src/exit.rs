@@ -1,0 +1,187 @@
+//! Exit codes, and the errors that lead to them.
+
+use std::fmt;
+use std::process::ExitCode;
+
+use aegis_updates_api::client::{Error, Refused};
+use aegis_updates_api::plan::{NodeStatus, Plan, PlanStatus};
+
+/// Every exit code with its meaning, for the help and the manual.
+pub const HELP: &str = "\
+Exit codes:
+  0   Success, including a rollback or cancellation that you requested
+  1   Internal error, or an unexpected response
+  2   Invalid usage or a malformed request
+  3   The request was rejected or not confirmed, or a check returned \"no\"
+  4   The token is missing or invalid, or lacks the required role
+  5   No daemon is reachable, there is no quorum, or the request was rate limited
+  6   The command stopped waiting, and the plan is still running
+  7   The outcome is unknown. Check before retrying
+  10  The plan failed
+  11  The update was rolled back
+  12  The plan was cancelled
+  13  The plan is paused or not started, or a node needs an operator
+  70  The daemon's storage failed, or is in a newer format
+  78  The configuration is invalid, a port is in use, or `doctor` found a problem";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Exit {
+    /// The requested outcome was reached; a rollback that was asked for, too.
+    Reached = 0,
+    Internal = 1,
+    Usage = 2,
+    Refused = 3,
+    NotAllowed = 4,
+    Unavailable = 5,
+    /// The plan goes on.
+    StillRunning = 6,
+    OutcomeUnknown = 7,
+    PlanFailed = 10,
+    /// An update was asked for, and rolled back.
+    RolledBack = 11,
+    Cancelled = 12,
+    NeedsOperator = 13,
+    Storage = 70,
+    Configuration = 78,
+}
+
+#[derive(Debug)]
+pub enum Failure {
+    Client(Error),
+    /// Something is wrong with the command itself.
+    Usage(String),
+    /// The person said no, or there was nobody to ask.
+    NotConfirmed(String),
+}
+
+const CHECK_FIRST: &str = "the request may still take effect. Check `aegis-updates status` and `aegis-updates journal list` before retrying";
+
+impl Exit {
+    /// `asked`: the end that is what was asked for.
+    pub fn of_plan(plan: &Plan, asked: PlanStatus) -> Self {
+        // Also a paused one, and one that keeps a node drained: its end comes by itself.
+        if plan.cancelling && plan.ended_at.is_none() {
+            return Self::StillRunning;
+        }
+        if plan.is_drained() {
+            return Self::Reached;
+        }
+        let mut nodes = plan.node_statuses.values();
+        let needs_operator = nodes.any(|node| *node == NodeStatus::NeedsOperator);
+        Self::of_status(plan.status, needs_operator, asked)
+    }
+
+    fn of_status(status: PlanStatus, needs_operator: bool, asked: PlanStatus) -> Self {
+        match status {
+            _ if status == asked => Self::Reached,
+            PlanStatus::Completed => Self::Reached,
+            PlanStatus::RolledBack => Self::RolledBack,
+            PlanStatus::Cancelled => Self::Cancelled,
+            PlanStatus::Failed if !needs_operator => Self::PlanFailed,
+            PlanStatus::Failed | PlanStatus::Paused => Self::NeedsOperator,
+            PlanStatus::Pending | PlanStatus::InProgress | PlanStatus::RollingBack => {
+                Self::StillRunning
+            }
+        }
+    }
+}
+
+impl From<Exit> for ExitCode {
+    fn from(exit: Exit) -> Self {
+        Self::from(exit as u8)
+    }
+}
+
+impl Failure {
+    pub fn usage(what: impl Into<String>) -> Self {
+        Self::Usage(what.into())
+    }
+
+    pub fn exit(&self) -> Exit {
+        match self {
+            Self::Usage(_) | Self::Client(Error::Setting { .. }) => Exit::Usage,
+            Self::NotConfirmed(_) => Exit::Refused,
+            Self::Client(Error::Unreachable { .. }) => Exit::Unavailable,
+            Self::Client(Error::OutcomeUnknown { .. }) => Exit::OutcomeUnknown,
+            Self::Client(Error::NotUnderstood { .. }) => Exit::Internal,
+            Self::Client(Error::Refused(refused)) => of_refused(refused),
+        }
+    }
+}
+
+fn of_refused(refused: &Refused) -> Exit {
+    match refused.status {
+        400 => Exit::Usage,
+        401 | 403 => Exit::NotAllowed,
+        503 if refused.is_unknown() => Exit::OutcomeUnknown,
+        429 | 503 => Exit::Unavailable,
+        500.. => Exit::Internal,
+        _ => Exit::Refused,
+    }
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        Self::Client(error)
+    }
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Client(error) => {
+                write!(f, "error: {error}")?;
+                let remedy = match error {
+                    Error::Refused(refused) if refused.is_unknown() => CHECK_FIRST,
+                    Error::Refused(refused) if refused.is_leaderless() => {
+                        "run `aegis-updates status` to see which daemons are unreachable, start them, and retry"
+                    }
+                    Error::Refused(refused) => refused.body.remedy.as_str(),
+                    Error::Unreachable { why, .. } if why.contains("Permission denied") => {
+                        "you do not have access to the control socket. Use sudo, or add `--endpoint http://127.0.0.1:7460 --token-file FILE`"
+                    }
+                    Error::Unreachable { why, .. } if why.contains("invalid peer certificate") => {
+                        "the daemon's certificate is not trusted, or does not match the endpoint's name. For a private CA, set `ca_file` in a context in ~/.config/aegis-updates/cli.toml"
+                    }
+                    Error::Unreachable { why, .. } if why.contains("invalid HTTP version") => {
+                        "the daemon probably uses TLS; start the endpoint with https://"
+                    }
+                    Error::Unreachable { .. } => {
+                        "check that the daemon is running. To contact another member, add `--endpoint URL`. If node.control_socket is not the default, add `--endpoint unix:PATH`"
+                    }
+                    Error::OutcomeUnknown { .. } => CHECK_FIRST,
+                    Error::Setting { .. } | Error::NotUnderstood { .. } => "",
+                };
+                if remedy.is_empty() {
+                    Ok(())
+                } else {
+                    write!(f, "\n  help: {remedy}")
+                }
+            }
+            Self::Usage(what) => write!(f, "error: {what}"),
+            Self::NotConfirmed(what) => write!(f, "no changes were made: {what}"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_update_taken_back_is_no_success_and_a_rollback_asked_for_is() {
+        let ended = |status, asked| Exit::of_status(status, false, asked);
+        let (forward, back) = (PlanStatus::Completed, PlanStatus::RolledBack);
+        assert_eq!(ended(PlanStatus::Completed, forward), Exit::Reached);
+        assert_eq!(ended(PlanStatus::RolledBack, forward), Exit::RolledBack);
+        assert_eq!(ended(PlanStatus::RolledBack, back), Exit::Reached);
+        assert_eq!(ended(PlanStatus::Failed, back), Exit::PlanFailed);
+        assert_eq!(ended(PlanStatus::Cancelled, forward), Exit::Cancelled);
+        let cancelled = PlanStatus::Cancelled;
+        assert_eq!(ended(cancelled, cancelled), Exit::Reached);
+        assert_eq!(ended(PlanStatus::Paused, forward), Exit::NeedsOperator);
+        assert_eq!(ended(PlanStatus::InProgress, forward), Exit::StillRunning);
+        let stuck = Exit::of_status(PlanStatus::Failed, true, forward);
+        assert_eq!(stuck, Exit::NeedsOperator);
+    }
+}

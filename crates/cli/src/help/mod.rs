@@ -1,0 +1,206 @@
+//! Lays out the help: groups the top-level commands, adds examples, and hides what a command ignores.
+//!
+//! The grammar and the descriptions come from the `clap` types. Nothing here changes what the parser accepts, because
+//! released flags and commands must keep working even when the help no longer shows them.
+
+mod examples;
+mod flags;
+
+use std::fmt::Write as _;
+
+use clap::{Arg, Command, CommandFactory as _};
+
+use super::args::Cli;
+use super::exit;
+use crate::options::strategy;
+
+/// The top-level commands by task, with the everyday commands first.
+pub const GROUPS: &[(&str, &[&str])] = &[
+    (
+        "Update the database",
+        &["status", "roll", "watch", "explain", "rollback", "restart"],
+    ),
+    (
+        "Manage plans, nodes and releases",
+        &["plan", "node", "release", "version", "journal"],
+    ),
+    (
+        "Set up a host",
+        &["adopt", "doctor", "config", "serve", "completions"],
+    ),
+    (
+        "Administer the cluster",
+        &[
+            "cluster", "token", "scope", "policy", "snapshot", "cache", "admin", "epoch",
+        ],
+    ),
+];
+
+/// Released commands that duplicate another one, each with the documented way to do the same.
+pub const DUPLICATES: &[(&str, &str)] = &[
+    ("cluster leader", "cluster show"),
+    ("plan explain", "explain [PLAN]"),
+    ("plan rollback", "rollback [PLAN]"),
+    ("plan supersede", "roll VERSION --instead"),
+    ("plan watch", "watch [PLAN]"),
+    ("scope approve", "plan approve PLAN"),
+    ("scope cutover", "roll VERSION --scope NAME"),
+    ("scope rollback", "rollback PLAN"),
+    ("upgrade", "status"),
+];
+
+/// Which flags the help lists.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Detail {
+    /// `--help`: the flags that most users need.
+    Common,
+    /// `--help-all`: every flag that affects the command.
+    All,
+}
+
+/// Returns the parser, with its help laid out.
+pub fn command(detail: Detail) -> Command {
+    let root = Cli::command();
+    let globals = root.get_arguments().filter(|arg| arg.is_global_set());
+    let globals: Vec<Arg> = globals.cloned().collect();
+    let root = root
+        .mut_args(|arg| describe(arg, detail))
+        .mut_subcommands(|command| lay_out(command, "", &globals, detail));
+    let template = format!(
+        "{{about}}\n\n{{usage-heading}} {{usage}}\n\n{}{}\n{{options}}{{after-help}}",
+        grouped_commands(&root),
+        heading(&root, "Global options"),
+    );
+    let epilogue = format!(
+        "{}\n\nRun `aegis-updates COMMAND --help` for a command's options and examples.",
+        exit::HELP
+    );
+    root.help_template(template).after_help(epilogue)
+}
+
+fn lay_out(command: Command, parent: &str, globals: &[Arg], detail: Detail) -> Command {
+    let path = format!("{parent} {}", command.get_name());
+    let path = path.trim_start();
+    // clap does not propagate a global flag to a command that declares it, so each command can hide its own copy.
+    let mut command = command
+        .args(globals)
+        .mut_args(|arg| match flags::applies(path, &arg) {
+            true => describe(arg, detail),
+            false => arg.hide(true),
+        })
+        .mut_subcommands(|child| lay_out(child, path, globals, detail));
+    let examples = examples::of(path);
+    if let Some((_, instead)) = DUPLICATES.iter().find(|(name, _)| *name == path) {
+        let note =
+            format!("This command remains for compatibility. Use `aegis-updates {instead}`.");
+        command = command.hide(true).after_help(note);
+    } else if !examples.is_empty() {
+        let mut text = heading(&command, "Examples");
+        for example in examples {
+            let _ = write!(text, "\n  aegis-updates {example}");
+        }
+        command = command.after_help(text);
+    }
+    command
+}
+
+/// Appends the server's default to a strategy flag, and reveals a rarely used flag for `--help-all`.
+fn describe(mut arg: Arg, detail: Detail) -> Arg {
+    if detail == Detail::All {
+        arg = arg.hide(false);
+    }
+    let Some(default) = strategy::default_of(arg.get_id().as_str()) else {
+        return arg;
+    };
+    if let Some(help) = arg.get_help().cloned() {
+        arg = arg.help(format!("{help} [default: {default}]"));
+    }
+    if let Some(help) = arg.get_long_help().cloned() {
+        arg = arg.long_help(format!("{help}\n\n[default: {default}]"));
+    }
+    arg
+}
+
+fn grouped_commands(root: &Command) -> String {
+    let style = root.get_styles().get_literal();
+    let mut text = String::new();
+    for (title, names) in GROUPS {
+        let _ = writeln!(text, "{}", heading(root, title));
+        for command in names.iter().filter_map(|name| root.find_subcommand(name)) {
+            let (name, about) = (command.get_name(), command.get_about());
+            let about = about.cloned().unwrap_or_default();
+            let _ = writeln!(text, "  {style}{name:<12}{style:#} {about}");
+        }
+        text.push('\n');
+    }
+    text
+}
+
+fn heading(command: &Command, title: &str) -> String {
+    let style = command.get_styles().get_header();
+    format!("{style}{title}:{style:#}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn help(words: &str) -> String {
+        let detail = match words.ends_with("--help-all") {
+            true => Detail::All,
+            false => Detail::Common,
+        };
+        let words = format!("aegis-updates {}", words.trim_end_matches("-all"));
+        let parsed = command(detail).try_get_matches_from(words.split(' '));
+        parsed.unwrap_err().to_string()
+    }
+
+    #[test]
+    fn every_visible_command_is_in_one_group() {
+        let root = command(Detail::Common);
+        let visible = root.get_subcommands().filter(|one| !one.is_hide_set());
+        let mut visible: Vec<_> = visible.map(Command::get_name).collect();
+        let mut grouped: Vec<_> = GROUPS.iter().flat_map(|group| group.1).copied().collect();
+        visible.sort_unstable();
+        grouped.sort_unstable();
+        assert_eq!(visible, grouped);
+    }
+
+    #[test]
+    fn tables_name_only_existing_commands() {
+        let root = Cli::command();
+        let duplicates = DUPLICATES.iter().map(|(path, _)| *path);
+        for path in duplicates.chain(flags::paths()) {
+            let mut words = path.split(' ');
+            let found = words.try_fold(&root, |command, word| command.find_subcommand(word));
+            assert!(found.is_some(), "{path}");
+        }
+    }
+
+    #[test]
+    fn commands_list_only_flags_that_apply() {
+        let drain = help("node drain --help-all");
+        assert!(drain.contains("--drain-grace") && drain.contains("--reason"));
+        assert!(!drain.contains("--canary"), "{drain}");
+        let status = help("status --help-all");
+        assert!(status.contains("--endpoint") && !status.contains("--yes"));
+        assert!(!help("doctor --help-all").contains("--endpoint"));
+        assert!(!help("roll --help").contains("--rollback-notice"));
+        assert!(help("roll --help-all").contains("--rollback-notice"));
+    }
+
+    #[test]
+    fn hidden_commands_and_flags_still_parse() {
+        assert!(!help("plan --help").contains("supersede"));
+        for words in [
+            "plan supersede p-1 1.2.0",
+            "node drain db1 --canary 1",
+            "--yes status",
+            "doctor --reason x",
+        ] {
+            let words = format!("aegis-updates {words}");
+            let parsed = command(Detail::Common).try_get_matches_from(words.split(' '));
+            assert!(parsed.is_ok(), "{words}");
+        }
+    }
+}

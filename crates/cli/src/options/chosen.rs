@@ -1,0 +1,32 @@
+//! The flags that say which nodes a plan is for.
+
+use aegis_updates_api::plans::CreatePlan;
+use aegis_updates_core::base::ids::NodeName;
+use aegis_updates_core::fleet::label::Label;
+use aegis_updates_core::plans::spec::Kind;
+use clap::Args;
+
+#[derive(Debug, Args)]
+pub struct Chosen {
+    /// Select these nodes, separated by commas [default: all]
+    #[arg(long, value_delimiter = ',', value_name = "NODE")]
+    nodes: Option<Vec<String>>,
+    /// Select the nodes of this scope
+    #[arg(long, conflicts_with = "nodes", value_name = "NAME")]
+    pub scope: Option<NodeName>,
+    /// Select nodes that have all these labels, such as role=replica,zone=east
+    #[arg(long, value_delimiter = ',', value_name = "KEY=VALUE")]
+    labels: Vec<Label>,
+}
+
+impl Chosen {
+    /// A request for these nodes that says nothing more.
+    pub fn plan(self, kind: Kind) -> CreatePlan {
+        CreatePlan {
+            nodes: self.nodes,
+            scope: self.scope,
+            labels: self.labels,
+            ..CreatePlan::of(kind)
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! The flags that relax the data checks, and the notes that the checks leave in a plan.
+
+use std::collections::BTreeMap;
+
+use aegis_updates_api::plan::{Plan, PlanStatus};
+use aegis_updates_api::plans::{CreatePlan, RollBack};
+use aegis_updates_core::base::text::few;
+use aegis_updates_core::plans::data_policy::REPLICATED_WRITES;
+use clap::Args;
+
+use crate::commands::status::{WIDTH, wrapped};
+use crate::commands::{roll, watch};
+use crate::exit::Exit;
+use crate::{Done, Session};
+
+#[derive(Debug, Clone, Default, Args)]
+pub struct DataArgs {
+    /// Proceed even if data in these models would be lost
+    ///
+    /// Takes a comma-separated list of sql, keys, documents, timeseries, graph, vault and
+    /// replicated-writes.
+    #[arg(long, value_name = "MODEL", value_delimiter = ',')]
+    accept_loss: Vec<String>,
+    /// Skip the rehearsal of the binary on a copy of each node's data
+    ///
+    /// Each node's data is still checked after its restart.
+    #[arg(long)]
+    skip_rehearsal: bool,
+}
+
+impl DataArgs {
+    pub fn apply_to(self, mut plan: CreatePlan) -> CreatePlan {
+        plan.accept_loss.extend(self.accept_loss);
+        plan.skip_rehearsal |= self.skip_rehearsal;
+        plan
+    }
+
+    pub fn rollback(self) -> RollBack {
+        RollBack {
+            nodes: None,
+            accept_loss: self.accept_loss,
+            skip_rehearsal: self.skip_rehearsal,
+        }
+    }
+}
+
+/// `plan preview --rehearse`: runs a plan that ends after the rehearsal.
+pub async fn rehearse(session: &Session, mut body: CreatePlan) -> Done {
+    body.rehearse_only = true;
+    let preview = crate::commands::preview::shown(session, &body).await?;
+    if !preview.ready {
+        return Ok(Exit::Refused);
+    }
+    match roll::create_and_execute(session, body, &preview, false).await? {
+        Some(id) => watch::watch(session, &id, PlanStatus::Cancelled).await,
+        None => Ok(Exit::NeedsOperator),
+    }
+}
+
+/// A host that could not store replicated writes for the roll cannot do so for its rollback either.
+pub fn rollback_flags(plan: &Plan) -> String {
+    match &plan.data_policy {
+        Some(policy) if policy.accepts(REPLICATED_WRITES) => {
+            format!(" --accept-loss {REPLICATED_WRITES}")
+        }
+        _ => String::new(),
+    }
+}
+
+/// Returns each note once, with the nodes that reported it.
+pub fn notes(plan: &Plan) -> Vec<String> {
+    let mut nodes_by_note: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for node in &plan.nodes {
+        for note in &node.data_notes {
+            nodes_by_note
+                .entry(note)
+                .or_default()
+                .push(node.node.as_str());
+        }
+    }
+    let lines = |(note, nodes): (&&str, &Vec<&str>)| {
+        wrapped(&format!("Data on {}: {note}", few(nodes)), WIDTH, "    ")
+    };
+    nodes_by_note.iter().flat_map(lines).collect()
+}

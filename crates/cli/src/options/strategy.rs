@@ -1,0 +1,229 @@
+//! The flags of a plan's strategy, under the API's names. What is not given stays the server's default.
+
+use aegis_updates_core::base::duration::Millis;
+use aegis_updates_core::base::ids::NodeName;
+use aegis_updates_core::plans::at_once::AtOnce;
+use aegis_updates_core::plans::deadlines::InFlight;
+use aegis_updates_core::plans::strategy::{
+    OnHandoffFailure, OnNodeFailure, OnQuorumLoss, OnUnreachable, Order, Strategy,
+};
+use aegis_updates_core::plans::window::Window;
+use clap::Args;
+use serde::Serialize;
+use serde_json::Value;
+
+#[derive(Debug, Clone, Default, Args, Serialize)]
+pub struct StrategyArgs {
+    /// Allow this many nodes to be down at once: a number, a percentage or auto
+    ///
+    /// A percentage, such as 25%, applies to the whole cluster and is at least one node. `auto`
+    /// uses more than one node only if a majority would survive one further failure.
+    #[arg(long, value_name = "N")]
+    max_unavailable: Option<AtOnce>,
+    /// Keep at least this many databases healthy
+    ///
+    /// The default is a majority of the nodes, or all nodes minus --max-unavailable if that is
+    /// fewer.
+    #[arg(long, value_name = "N", hide = true)]
+    min_available: Option<u32>,
+    /// Update nodes by name or by zone, with the leader's node last
+    #[arg(long, value_enum, hide = true)]
+    order: Option<Order>,
+    /// Update nodes only in this UTC window, such as "sat,sun 02:00-04:00"
+    ///
+    /// The release is fetched immediately. A node's update starts only if it can finish inside the
+    /// window. Days are `daily` or a list, not a range.
+    #[arg(long, value_name = "WINDOW")]
+    window: Option<Window>,
+    /// Pause after the first N nodes until you run `plan resume`
+    #[arg(long, value_name = "N")]
+    canary: Option<u32>,
+    /// Choose what happens when a node fails
+    #[arg(long, value_enum, value_name = "ACTION")]
+    on_node_failure: Option<OnNodeFailure>,
+    /// Choose what happens when a host is unreachable
+    #[arg(long, value_enum, value_name = "ACTION", hide = true)]
+    on_unreachable: Option<OnUnreachable>,
+    /// Choose what happens after the cluster loses quorum
+    ///
+    /// Applies if quorum is lost for longer than `cluster.quorum_loss_grace`.
+    #[arg(long, value_enum, value_name = "ACTION", hide = true)]
+    on_quorum_loss: Option<OnQuorumLoss>,
+    /// Choose what happens if the leader cannot transfer leadership
+    ///
+    /// The leader transfers leadership to another member before its own node is updated.
+    #[arg(long, value_enum, value_name = "ACTION", hide = true)]
+    on_handoff_failure: Option<OnHandoffFailure>,
+    /// Proceed even if no database would be left serving
+    ///
+    /// A single-node cluster needs this flag.
+    #[arg(long)]
+    allow_downtime: bool,
+    /// Proceed even if the arguments or binary changed outside aegis-updates
+    ///
+    /// The restart applies those changes, and a rollback will not undo them.
+    #[arg(long)]
+    allow_drift: bool,
+    /// Have each database write a backup before the first node is drained
+    ///
+    /// If a backup fails, the plan pauses. `rollback --restore` restores these backups. An Aegis
+    /// backup is incomplete: in 0.2.6 and 0.3.0 it contains only keys and documents.
+    #[arg(long)]
+    snapshot: bool,
+    /// Run this named hook on each host (repeatable)
+    ///
+    /// Each host defines the hook under `hooks.named.NAME` in its config.toml.
+    #[arg(long = "hook", value_name = "NAME", hide = true)]
+    hooks: Vec<NodeName>,
+    #[command(flatten)]
+    deadlines: DeadlineArgs,
+    /// Treat a host as unreachable after this long without contact
+    #[arg(long, value_name = "DURATION", hide = true)]
+    unreachable_after: Option<Millis>,
+    /// Pause the plan if no node makes progress for this long
+    #[arg(long, value_name = "DURATION", hide = true)]
+    progress_deadline: Option<Millis>,
+    /// Fail the plan if a rollback takes longer than this
+    #[arg(long, value_name = "DURATION", hide = true)]
+    rollback_deadline: Option<Millis>,
+    /// Wait this long before rolling back after a loss of quorum
+    ///
+    /// During this time, an operator can prevent the rollback with `plan pause`.
+    #[arg(long, value_name = "DURATION", hide = true)]
+    rollback_notice: Option<Millis>,
+}
+
+/// What only a release has to do with.
+#[derive(Debug, Clone, Default, Args, Serialize)]
+pub struct ReleaseStrategyArgs {
+    /// Allow a version older than the running one
+    #[arg(long)]
+    allow_downgrade: bool,
+    /// Stop all nodes before starting any on the new release (causes downtime)
+    ///
+    /// Use this for a release that cannot run beside the old version. The nodes return to rotation
+    /// only when all are healthy. If one fails, all are rolled back together.
+    #[arg(long)]
+    hard_fork: bool,
+    #[command(flatten)]
+    #[serde(flatten)]
+    any: StrategyArgs,
+}
+
+#[derive(Debug, Clone, Default, Args, Serialize)]
+pub struct DeadlineArgs {
+    /// Require a node to stay healthy this long before moving on
+    #[arg(long, value_name = "DURATION")]
+    soak: Option<Millis>,
+    /// Wait this long for load balancers to notice that a node is drained
+    #[arg(long, value_name = "DURATION")]
+    drain_grace: Option<Millis>,
+    /// Wait at most this long for client connections to close
+    #[arg(long = "drain-timeout", value_name = "DURATION", hide = true)]
+    drain: Option<Millis>,
+    /// Choose what happens to open client connections during a drain
+    #[arg(long, value_name = "MODE", hide = true)]
+    in_flight: Option<InFlight>,
+    /// Wait at most this long for the database to save its data and stop
+    #[arg(long = "stop-timeout", value_name = "DURATION")]
+    stop: Option<Millis>,
+    /// Wait at most this long for the new database process to start
+    #[arg(long = "start-timeout", value_name = "DURATION", hide = true)]
+    start: Option<Millis>,
+    /// Wait at most this long for a node to be healthy on the new version
+    #[arg(long = "verify-deadline", value_name = "DURATION", hide = true)]
+    verify: Option<Millis>,
+    /// Wait at most this long for a restarted node's peers to see it
+    #[arg(long = "rejoin-deadline", value_name = "DURATION", hide = true)]
+    rejoin: Option<Millis>,
+    /// Wait this long for load balancers to return a node to rotation
+    #[arg(long, value_name = "DURATION")]
+    ready_settle: Option<Millis>,
+    /// Fail an updated node if it stays unhealthy for this long
+    #[arg(long, value_name = "DURATION", hide = true)]
+    health_grace: Option<Millis>,
+    /// Wait at most this long for a host to fetch and verify the release
+    #[arg(long = "staging-deadline", value_name = "DURATION", hide = true)]
+    staging: Option<Millis>,
+}
+
+/// What a field of the strategy is where nobody says otherwise.
+pub fn default_of(field: &str) -> Option<String> {
+    let defaults = serde_json::to_value(Strategy::default()).ok()?;
+    let deadlines = defaults.get("deadlines").and_then(|inner| inner.get(field));
+    match deadlines.or_else(|| defaults.get(field))? {
+        Value::String(text) => Some(text.replace('_', "-")),
+        Value::Number(number) => Some(number.to_string()),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use aegis_updates_api::again::{given, inherited};
+    use aegis_updates_core::plans::strategy::{OnNodeFailure, Strategy};
+    use clap::Parser;
+    use serde_json::json;
+
+    use super::ReleaseStrategyArgs;
+
+    #[derive(Parser)]
+    struct Alone {
+        #[command(flatten)]
+        strategy: ReleaseStrategyArgs,
+    }
+
+    fn strategy(flags: &[&str]) -> Strategy {
+        let words = ["test"].iter().chain(flags);
+        let alone = Alone::try_parse_from(words).expect("the flags should parse");
+        serde_json::from_value(given(&alone.strategy))
+            .expect("the flags should match the API's field names")
+    }
+
+    #[test]
+    fn flags_are_the_api_s_fields_and_absent_ones_its_defaults() {
+        let none = given(&ReleaseStrategyArgs::default());
+        assert_eq!(none, json!({ "deadlines": {} }));
+        assert_eq!(strategy(&[]), Strategy::default());
+        let asked = strategy(&[
+            "--on-node-failure",
+            "rollback-all",
+            "--soak",
+            "5s",
+            "--drain-timeout",
+            "7s",
+            "--allow-downtime",
+        ]);
+        assert_eq!(asked.on_node_failure, OnNodeFailure::RollbackAll);
+        let deadlines = (asked.deadlines.soak.0, asked.deadlines.drain.0);
+        assert_eq!(deadlines, (5_000, 7_000));
+        assert!(asked.allow_downtime && !asked.allow_downgrade);
+    }
+
+    #[test]
+    fn a_successor_goes_the_same_way_but_for_what_is_typed_and_what_was_allowed_once() {
+        let before = strategy(&["--soak", "5s", "--canary", "1", "--allow-downgrade"]);
+        let typed = json!({ "deadlines": { "stop": "9s" } });
+        let next = |before| serde_json::from_value::<Strategy>(inherited(before, typed.clone()));
+        let times = ["--soak", "5s", "--stop-timeout", "9s"];
+        let expected = strategy(&[&times[..], &["--canary", "1"]].concat());
+        assert_eq!(next(&before).unwrap(), expected);
+        let fork = strategy(&["--soak", "5s", "--hard-fork"]).completed();
+        assert_eq!(next(&fork).unwrap(), strategy(&times));
+    }
+
+    /// Every flag has a field: what is left over would be refused.
+    #[test]
+    fn every_flag_is_known_to_the_api() {
+        let whole = serde_json::to_value(ReleaseStrategyArgs::default())
+            .expect("the flags should serialize");
+        let strategy =
+            serde_json::to_value(Strategy::default()).expect("the strategy should serialize");
+        for (at, known) in [("", &strategy), ("/deadlines", &strategy["deadlines"])] {
+            let flags = whole.pointer(at).and_then(|flags| flags.as_object());
+            for flag in flags.expect("flags").keys() {
+                assert!(known.get(flag).is_some(), "{flag}");
+            }
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! How records of the journal are shown: one line each, or whole. Asks nobody.
+
+use aegis_updates_api::journal::{Record, Told};
+use aegis_updates_core::journal::record::who;
+use comfy_table::{ContentArrangement, Table, presets};
+
+use super::{Column, cell};
+use crate::commands::status::wrapped;
+use crate::output;
+
+/// Of a terminal.
+const COLUMNS: u16 = 100;
+/// Fits "the cluster" and most names; where records come one by one, it is not known what the next ones need.
+const WHO_USUAL: usize = 12;
+const WHO_MAX: usize = 24;
+
+pub const PLACES: &[Column<Record>] = &[("POSITION", |record| record.place().to_string())];
+
+/// Under a heading.
+pub fn lines(records: &[Record]) -> Vec<String> {
+    let names = records.iter().map(|record| who(&record.actor));
+    let width = names.map(|name| name.chars().count()).max();
+    let width = width.unwrap_or_default().clamp("WHO".len(), WHO_MAX);
+    let heading = columns("TIME (UTC)", "WHO", width, "WHAT");
+    let lines = records.iter().map(|record| line_of(record, width));
+    std::iter::once(heading).chain(lines).collect()
+}
+
+/// One that stands alone.
+pub fn line(record: &Record) -> String {
+    line_of(record, WHO_USUAL)
+}
+
+/// Every record with all that it holds, in as many lines as that takes.
+pub fn whole(records: &[Record]) {
+    let mut table = Table::new();
+    table
+        .load_preset(presets::NOTHING)
+        .set_content_arrangement(ContentArrangement::Dynamic)
+        .set_width(COLUMNS)
+        .set_header(["POSITION", "TIME (UTC)", "ACTOR", "FACT"]);
+    for record in records {
+        let reason = record
+            .reason
+            .iter()
+            .map(|reason| format!(" reason={reason}"));
+        let fact = fields(&record.fact) + &reason.collect::<String>();
+        let place = record.place().to_string();
+        table.add_row([place, time(record), record.actor.clone(), fact]);
+    }
+    output::line(&table.to_string());
+}
+
+fn line_of(record: &Record, width: usize) -> String {
+    columns(&time(record), who(&record.actor), width, &what(record))
+}
+
+fn columns(time: &str, who: &str, width: usize, what: &str) -> String {
+    // Reasons and causes are other people's text.
+    let plain = what.chars().map(|c| if c.is_control() { ' ' } else { c });
+    let what = plain.collect::<String>();
+    let before = format!("{time:<19}  {:<width$}  ", cut(who, width));
+    let indent = " ".repeat(before.chars().count());
+    let left = usize::from(COLUMNS).saturating_sub(indent.len());
+    let lines = wrapped(&what, left, "");
+    before + &lines.join(&format!("\n{indent}"))
+}
+
+fn cut(text: &str, width: usize) -> String {
+    if text.chars().count() <= width {
+        return text.to_owned();
+    }
+    let kept = text.chars().take(width.saturating_sub(1));
+    kept.chain(['…']).collect()
+}
+
+fn time(record: &Record) -> String {
+    let at = record.at.as_deref().and_then(|at| at.get(..19));
+    at.unwrap_or("-").replace('T', " ")
+}
+
+/// In words where this program has some, else by the fact's own name and fields.
+fn what(record: &Record) -> String {
+    let known = record.fact.known().and_then(|fact| fact.sentence());
+    let said = known.or_else(|| record.told.clone());
+    let said = said.unwrap_or_else(|| fields(&record.fact));
+    match &record.reason {
+        Some(reason) if !said.contains(reason) => format!("{said} ({reason})"),
+        _ => said,
+    }
+}
+
+fn fields(fact: &Told) -> String {
+    let fields = fact.fields.iter().filter(|(_, value)| !value.is_null());
+    let fields = fields.map(|(name, value)| format!(" {name}={}", cell(value)));
+    fact.name.clone() + &fields.collect::<String>()
+}
+
+#[cfg(test)]
+mod tests {
+    use aegis_updates_core::base::digest::Digest;
+    use serde_json::json;
+
+    use super::*;
+
+    fn record(actor: &str, reason: Option<&str>, fact: serde_json::Value) -> Record {
+        Record {
+            index: 12,
+            ordinal: 0,
+            term: 1,
+            at: Some("2026-12-19T03:12:44.123Z".to_owned()),
+            run_ms: 0,
+            actor: actor.to_owned(),
+            reason: reason.map(str::to_owned),
+            fact: serde_json::from_value(fact).unwrap(),
+            told: None,
+            chain: Digest::of(b""),
+            family: None,
+        }
+    }
+
+    #[test]
+    fn journal_night_a_record_is_one_line_of_a_terminal_with_the_person() {
+        let revoked = json!({ "fact": "token_revoked", "id": "ci" });
+        let by = |actor, reason| line(&record(actor, reason, revoked.clone()));
+        assert_eq!(
+            by("token alice", Some("it leaked")),
+            "2026-12-19 03:12:44  alice         token ci revoked (it leaked)"
+        );
+        let host = by("host db1", None);
+        assert_eq!(host, "2026-12-19 03:12:44  host db1      token ci revoked");
+        assert!(by("person anna@db1", None).contains("  anna@db1      token"));
+        assert!(by("member db1", None).contains("  the cluster   token"));
+        let long = by("token alice", Some(&"word\n".repeat(40)));
+        assert_eq!(long.matches("word").count(), 40, "nothing is cut off");
+        assert!(long.lines().all(|line| line.chars().count() <= 100));
+        let newer = json!({ "fact": "note_added", "text": "hello" });
+        let newer = line(&record("token alice", None, newer));
+        assert!(newer.ends_with("  note_added text=hello"), "{newer}");
+    }
+}

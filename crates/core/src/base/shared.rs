@@ -1,0 +1,377 @@
+//! An ordered map whose copies share their rows. A copy costs one reference, and a change to one of them copies the
+//! row it changes and the references around it: whoever reads the state may keep it while entries are applied.
+
+use std::borrow::Borrow;
+use std::cmp::Ordering;
+use std::collections::BTreeMap;
+use std::ops::Index;
+use std::sync::Arc;
+use std::{fmt, iter, slice};
+
+use serde::ser::SerializeMap;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+/// A change copies as many references at most, and one for each group that there is: few for a thousand rows, and
+/// still microseconds for a hundred thousand.
+const GROUP_MAX: usize = 64;
+
+/// Rows in key order, in groups that are never empty.
+pub struct Map<K, V>(Arc<Vec<Arc<Group<K, V>>>>);
+
+type Row<K, V> = Arc<(K, V)>;
+type Group<K, V> = Vec<Row<K, V>>;
+type Rows<'a, K, V> = slice::Iter<'a, Row<K, V>>;
+type AllRows<'a, K, V> = iter::FlatMap<
+    slice::Iter<'a, Arc<Group<K, V>>>,
+    Rows<'a, K, V>,
+    fn(&'a Arc<Group<K, V>>) -> Rows<'a, K, V>,
+>;
+type Each<'a, K, V, T> = iter::Map<Iter<'a, K, V>, fn((&'a K, &'a V)) -> T>;
+type RowsMut<'a, K, V> = slice::IterMut<'a, Row<K, V>>;
+type AllRowsMut<'a, K, V> = iter::FlatMap<
+    slice::IterMut<'a, Arc<Group<K, V>>>,
+    RowsMut<'a, K, V>,
+    fn(&'a mut Arc<Group<K, V>>) -> RowsMut<'a, K, V>,
+>;
+type EachMut<'a, K, V> =
+    iter::Map<AllRowsMut<'a, K, V>, fn(&'a mut Row<K, V>) -> (&'a K, &'a mut V)>;
+
+impl<K, V> Map<K, V> {
+    pub fn len(&self) -> usize {
+        self.0.iter().map(|group| group.len()).sum()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub fn iter(&self) -> Iter<'_, K, V> {
+        Iter(self.0.iter().flat_map(|group| group.iter()))
+    }
+
+    pub fn keys(&self) -> Each<'_, K, V, &K> {
+        self.iter().map(|(key, _)| key)
+    }
+
+    pub fn values(&self) -> Each<'_, K, V, &V> {
+        self.iter().map(|(_, value)| value)
+    }
+
+    /// Every row that may differ from a copy's, in order. Asked the other way round, the same rows are left out.
+    pub fn unshared<'a>(&'a self, copy: &'a Self) -> impl Iterator<Item = (&'a K, &'a V)> {
+        let mut theirs = copy.0.iter();
+        self.0
+            .iter()
+            .filter(move |group| !theirs.next().is_some_and(|other| Arc::ptr_eq(group, other)))
+            .flat_map(|group| group.iter().map(|row| (&row.0, &row.1)))
+    }
+
+    pub fn clear(&mut self) {
+        *self = Self::default();
+    }
+}
+
+impl<K: Ord, V> Map<K, V> {
+    pub fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&V>
+    where
+        K: Borrow<Q>,
+    {
+        let (group, at) = self.find(key).ok()?;
+        Some(&self.0.get(group)?.get(at)?.1)
+    }
+
+    pub fn contains_key<Q: Ord + ?Sized>(&self, key: &Q) -> bool
+    where
+        K: Borrow<Q>,
+    {
+        self.find(key).is_ok()
+    }
+
+    /// The rows that both have, in order.
+    pub fn join<'a, W>(
+        &'a self,
+        other: &'a Map<K, W>,
+    ) -> impl Iterator<Item = (&'a K, &'a V, &'a W)> {
+        let mut other = in_order(other);
+        self.iter()
+            .filter_map(move |(key, value)| Some((key, value, other(key)?)))
+    }
+
+    /// Group and place of the row, or where it would have to be.
+    fn find<Q: Ord + ?Sized>(&self, key: &Q) -> Result<(usize, usize), (usize, usize)>
+    where
+        K: Borrow<Q>,
+    {
+        let begins_before = |group: &Arc<Group<K, V>>| {
+            let first = group.first();
+            first.is_some_and(|row| row.0.borrow() <= key)
+        };
+        let group = self.0.partition_point(begins_before).saturating_sub(1);
+        let Some(rows) = self.0.get(group) else {
+            return Err((0, 0));
+        };
+        match rows.binary_search_by(|row| row.0.borrow().cmp(key)) {
+            Ok(at) => Ok((group, at)),
+            Err(at) => Err((group, at)),
+        }
+    }
+}
+
+impl<K: Ord + Clone, V: Clone> Map<K, V> {
+    pub fn get_mut<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<&mut V>
+    where
+        K: Borrow<Q>,
+    {
+        let (group, at) = self.find(key).ok()?;
+        let rows = Arc::make_mut(&mut self.0).get_mut(group)?;
+        let row = Arc::make_mut(rows).get_mut(at)?;
+        Some(&mut Arc::make_mut(row).1)
+    }
+
+    /// Copies every row that is shared.
+    pub fn iter_mut(&mut self) -> EachMut<'_, K, V> {
+        let groups = Arc::make_mut(&mut self.0).iter_mut();
+        let rows: AllRowsMut<'_, K, V> = groups.flat_map(|group| Arc::make_mut(group).iter_mut());
+        rows.map(|row| {
+            let (key, value) = Arc::make_mut(row);
+            (&*key, value)
+        })
+    }
+
+    pub fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
+        self.iter_mut().map(|(_, value)| value)
+    }
+
+    /// Gives the value that stood there.
+    pub fn insert(&mut self, key: K, value: V) -> Option<V> {
+        let found = self.find(&key);
+        let row = Arc::new((key, value));
+        let groups = Arc::make_mut(&mut self.0);
+        let (group, at) = match found {
+            Ok((group, at)) => {
+                let known = Arc::make_mut(groups.get_mut(group)?).get_mut(at)?;
+                return Some(Arc::unwrap_or_clone(std::mem::replace(known, row)).1);
+            }
+            Err(place) => place,
+        };
+        let Some(rows) = groups.get_mut(group) else {
+            groups.push(Arc::new(vec![row]));
+            return None;
+        };
+        let rows = Arc::make_mut(rows);
+        rows.insert(at, row);
+        if rows.len() > GROUP_MAX {
+            let upper = rows.split_off(GROUP_MAX / 2);
+            groups.insert(group + 1, Arc::new(upper));
+        }
+        None
+    }
+
+    pub fn remove<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<V>
+    where
+        K: Borrow<Q>,
+    {
+        let (group, at) = self.find(key).ok()?;
+        let groups = Arc::make_mut(&mut self.0);
+        let rows = Arc::make_mut(groups.get_mut(group)?);
+        let row = rows.remove(at);
+        if rows.is_empty() {
+            groups.remove(group);
+        }
+        Some(Arc::unwrap_or_clone(row).1)
+    }
+}
+
+/// A type of its own, since a call through a pointer for each row would cost more than most walks do with it.
+#[derive(Debug, Clone)]
+pub struct Iter<'a, K, V>(AllRows<'a, K, V>);
+
+impl<'a, K, V> Iterator for Iter<'a, K, V> {
+    type Item = (&'a K, &'a V);
+
+    #[inline]
+    fn next(&mut self) -> Option<Self::Item> {
+        self.0.next().map(|row| (&row.0, &row.1))
+    }
+}
+
+impl<K, V> DoubleEndedIterator for Iter<'_, K, V> {
+    fn next_back(&mut self) -> Option<Self::Item> {
+        self.0.next_back().map(|row| (&row.0, &row.1))
+    }
+}
+
+/// Finds rows for keys that are asked in rising order: one walk through `rows`, in place of a search for each.
+pub fn in_order<'a, K: Ord + 'a, V>(
+    rows: impl IntoIterator<Item = (&'a K, V)>,
+) -> impl FnMut(&K) -> Option<V> {
+    let mut rows = rows.into_iter().peekable();
+    move |key| loop {
+        match rows.peek()?.0.cmp(key) {
+            Ordering::Less => drop(rows.next()),
+            Ordering::Equal => return Some(rows.next()?.1),
+            Ordering::Greater => return None,
+        }
+    }
+}
+
+impl<K, V> Clone for Map<K, V> {
+    fn clone(&self) -> Self {
+        Self(Arc::clone(&self.0))
+    }
+}
+
+impl<K, V> Default for Map<K, V> {
+    fn default() -> Self {
+        Self(Arc::default())
+    }
+}
+
+impl<K: PartialEq, V: PartialEq> PartialEq for Map<K, V> {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0) || self.iter().eq(other.iter())
+    }
+}
+
+impl<K: Eq, V: Eq> Eq for Map<K, V> {}
+
+impl<K: fmt::Debug, V: fmt::Debug> fmt::Debug for Map<K, V> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_map().entries(self.iter()).finish()
+    }
+}
+
+/// Panics where there is no such row, as the standard library's maps do.
+impl<K: Ord + Borrow<Q>, Q: Ord + ?Sized, V> Index<&Q> for Map<K, V> {
+    type Output = V;
+
+    #[expect(clippy::expect_used, reason = "that is what indexing means")]
+    fn index(&self, key: &Q) -> &V {
+        self.get(key).expect("a row with this key")
+    }
+}
+
+impl<K: Ord + Clone, V: Clone> Extend<(K, V)> for Map<K, V> {
+    fn extend<I: IntoIterator<Item = (K, V)>>(&mut self, rows: I) {
+        for (key, value) in rows {
+            self.insert(key, value);
+        }
+    }
+}
+
+impl<K: Ord + Clone, V: Clone> FromIterator<(K, V)> for Map<K, V> {
+    fn from_iter<I: IntoIterator<Item = (K, V)>>(rows: I) -> Self {
+        let mut map = Self::default();
+        map.extend(rows);
+        map
+    }
+}
+
+impl<'a, K, V> IntoIterator for &'a Map<K, V> {
+    type Item = (&'a K, &'a V);
+    type IntoIter = Iter<'a, K, V>;
+
+    fn into_iter(self) -> Self::IntoIter {
+        self.iter()
+    }
+}
+
+impl<K: Serialize, V: Serialize> Serialize for Map<K, V> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut map = serializer.serialize_map(Some(self.len()))?;
+        for (key, value) in self {
+            map.serialize_entry(key, value)?;
+        }
+        map.end()
+    }
+}
+
+impl<'de, K, V> Deserialize<'de> for Map<K, V>
+where
+    K: Deserialize<'de> + Ord + Clone,
+    V: Deserialize<'de> + Clone,
+{
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        BTreeMap::deserialize(deserializer).map(Self::from_iter)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_join_has_the_keys_of_both() {
+        let every = |step| {
+            (0..600)
+                .step_by(step)
+                .map(|key| (key, step))
+                .collect::<Map<u32, usize>>()
+        };
+        let (two, three) = (every(2), every(3));
+        assert!(
+            two.join(&three)
+                .eq(every(6).keys().map(|key| (key, &2, &3)))
+        );
+    }
+
+    #[test]
+    fn one_change_leaves_one_group_unshared() {
+        let before = thousand();
+        let mut now = before.clone();
+        now.remove(&500);
+        let had: Vec<_> = before.unshared(&now).collect();
+        assert!(had.len() <= GROUP_MAX && had.iter().any(|row| *row.0 == 500));
+        assert!(
+            now.unshared(&before)
+                .eq(had.into_iter().filter(|row| *row.0 != 500))
+        );
+    }
+
+    /// A thousand rows, put in by turns from both ends.
+    fn thousand() -> Map<u64, String> {
+        let both_ends = (0..500).flat_map(|number| [number, 999 - number]);
+        both_ends
+            .map(|number| (number, number.to_string()))
+            .collect()
+    }
+
+    #[test]
+    fn it_does_what_the_standard_map_does() {
+        let mut map = thousand();
+        let mut known: BTreeMap<u64, String> = (0..1_000).map(|n| (n, n.to_string())).collect();
+        // A step that has no divisor in common with 1,500 meets every number once.
+        for number in (0..1_500).map(|turn| turn * 7 % 1_500) {
+            match number % 3 {
+                0 => assert_eq!(map.remove(&number), known.remove(&number)),
+                1 => {
+                    let new = format!("new {number}");
+                    let before = known.insert(number, new.clone());
+                    assert_eq!(map.insert(number, new), before);
+                }
+                _ => assert_eq!(map.get_mut(&number), known.get_mut(&number)),
+            }
+        }
+        assert!(map.iter().eq(known.iter()));
+        assert!(map.values().rev().eq(known.values().rev()));
+        assert_eq!((map.len(), map.is_empty()), (known.len(), false));
+        assert!(map.0.iter().all(|group| !group.is_empty()));
+        let text = serde_json::to_string(&map).unwrap();
+        assert_eq!(text, serde_json::to_string(&known).unwrap());
+        assert_eq!(
+            serde_json::from_str::<Map<u64, String>>(&text).unwrap(),
+            map
+        );
+    }
+
+    #[test]
+    fn a_change_leaves_a_copy_alone_and_copies_one_row() {
+        let copy = thousand();
+        let mut map = copy.clone();
+        map.get_mut(&500).unwrap().push('!');
+        assert_eq!((&*copy[&500], &*map[&500]), ("500", "500!"));
+        let apart = |number: &u64| !std::ptr::eq(&copy[number], &map[number]);
+        let apart: Vec<_> = (0..1_000).filter(apart).collect();
+        assert_eq!(apart, [500]);
+    }
+}

@@ -1,0 +1,470 @@
+//! What needs a person though no plan waits for it: nodes that are down, silent, changed by somebody else or left on
+//! another version. From any such state the commands named here lead to one version everywhere; the simulation types
+//! them to see that.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::decide::decide;
+use super::rollout::{is_heard, silent};
+use super::wait::FORWARD;
+use super::waiting::{self, Help, Wait, WaitKind};
+use super::{authority, one_version, unattended};
+use crate::base::digest::Digest;
+use crate::base::ids::{NodeName, PlanId};
+use crate::base::limits::HEALTH_AGE_MAX;
+use crate::base::numbers::majority;
+use crate::base::text::few;
+use crate::fleet::node::Node;
+use crate::fleet::view::{ClusterView, Host, Sample};
+use crate::plans::gates::Gate;
+use crate::plans::plan::{Plan, Status};
+use crate::plans::spec::Release;
+use crate::plans::{progress, version};
+use crate::releases::quarantine::Quarantine;
+use crate::snapshots;
+use crate::state_machine::commands::plan::restore_backups;
+use crate::state_machine::commands::plan::restore_backups::failed_restore;
+use crate::state_machine::commands::plan::roll_back_plan::newest_update;
+use crate::state_machine::commands::release::{leave_revoked, roll_newest};
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::starting::apart;
+use crate::state_machine::state::State;
+use crate::state_machine::{approvals, held, no_return, preconditions};
+
+/// All that is waited for and all that needs a person, as the leader sees it now; the most pressing first.
+pub fn explain(state: &State, view: &ClusterView) -> Vec<Wait> {
+    let mut waits = in_turn(state, view, decide(state, view).waits);
+    if !view.leads {
+        return waits;
+    }
+    let waiting = |plan: &&Plan| plan.status == Status::Pending;
+    let plans = state.plans.open().filter(waiting);
+    waits.extend(plans.map(|plan| pending(state, plan)));
+    // There may be a thousand of them.
+    let said: BTreeSet<String> = waits.iter().flat_map(whom).map(str::to_owned).collect();
+    let nodes = state.nodes.values();
+    let nodes = nodes.filter(|node| !said.contains(node.name.as_str()));
+    waits.extend(nodes.filter_map(|node| of_node(state, view, node)));
+    waits.extend(authority::wait(state, view));
+    waits.extend(state.snapshots.open().filter_map(backups));
+    waits.extend(other_records(state));
+    waits.extend(revoked(state, view));
+    waits.extend(disputed(state));
+    waits.extend(mixed(state, view));
+    waits.extend(released(state, view));
+    waits.extend(configured(state, view));
+    waits.extend(watched(state));
+    waits.extend(state.head.replacements.iter().map(waiting::replacement));
+    waits.extend(
+        held::hold(state)
+            .err()
+            .map(|held| waiting::held(&held.detail)),
+    );
+    waits.extend(two_nodes(state));
+    no_way_back(state, &mut waits);
+    restoring(state, &mut waits);
+    with_those_that_are_left(state, view, &mut waits);
+    waits.sort_by_key(|wait| wait.kind);
+    waits
+}
+
+/// While an irreversible release is rolled that is said, and no way back is offered that would be refused.
+fn no_way_back(state: &State, waits: &mut Vec<Wait>) {
+    for plan in state.live_plans().filter(|plan| plan.is_irreversible()) {
+        if plan.past_no_return {
+            let back = [
+                "aegis-updates rollback".to_owned(),
+                format!("aegis-updates rollback {}", plan.id),
+            ];
+            for wait in waits.iter_mut() {
+                wait.help.retain(|help| !back.contains(&help.command));
+            }
+        }
+        waits.push(waiting::no_return(plan));
+    }
+}
+
+/// Behind a point of no return the backups are a way out, too. A restore that failed is tried again.
+fn restoring(state: &State, waits: &mut [Wait]) {
+    let help = |when: &str, plan| Help {
+        when: when.to_owned(),
+        command: format!("aegis-updates rollback {plan} --restore"),
+    };
+    let at_rest = state.nodes.values().filter(|_| state.live_plan().is_none());
+    let failed = at_rest
+        .filter_map(|node| Some((node, failed_restore(state, node)?)))
+        .next();
+    let newest = newest_update(state)
+        .filter(|plan| plan.past_no_return && restore_backups::backups(state, plan).is_ok());
+    for wait in waits {
+        let rolls = |help: &Help| help.command.starts_with("aegis-updates roll ");
+        if let Some((node, (plan, ended))) = failed {
+            // No release is the right one for half of a backup.
+            wait.help.retain(|help| !rolls(help));
+            if wait.subject.as_deref() == Some(node.name.as_str()) {
+                if let progress::Status::NeedsOperator { detail, .. } = ended {
+                    wait.detail =
+                        format!("{} is down because its restore failed: {detail}", node.name);
+                }
+                wait.help.push(help("to retry the restore", plan));
+            }
+        } else if let Some(plan) = newest
+            && wait.help.iter().any(rolls)
+        {
+            wait.help.push(help(
+                "to restore the database backups, losing newer writes",
+                plan.id,
+            ));
+        }
+    }
+}
+
+/// A mended release is an update, whose usual gates stay shut while several nodes are down.
+fn with_those_that_are_left(state: &State, view: &ClusterView, waits: &mut [Wait]) {
+    let helps = waits.iter_mut().flat_map(|wait| &mut wait.help);
+    for help in helps.filter(|help| help.command == FORWARD) {
+        let down = view
+            .hosts
+            .values()
+            .filter(|host| host.fresh_health() == Some(false))
+            .count();
+        let left = state.nodes.len().saturating_sub(down);
+        if left < majority(state.nodes.len()) {
+            help.command += &format!(" --min-available {left} --allow-downtime");
+        }
+        let out = state
+            .nodes
+            .values()
+            .filter(|node| node.slot.is_some())
+            .count();
+        if out > 1 {
+            help.command += &format!(" --max-unavailable {out}");
+        }
+    }
+}
+
+/// Whom it is about, and whom its commands are for.
+fn whom(wait: &Wait) -> impl Iterator<Item = &str> {
+    let helped = wait.help.iter();
+    let helped = helped.filter_map(|help| help.command.split(' ').next_back());
+    wait.subject.as_deref().into_iter().chain(helped)
+}
+
+/// While one node is out of service most gates are shut for the next, and all of them say just that.
+fn in_turn(state: &State, view: &ClusterView, mut waits: Vec<Wait>) -> Vec<Wait> {
+    // Of a node that is next and silent the gates say that it was not heard, and not what follows.
+    for plan in state.live_plans() {
+        for wait in waits
+            .iter_mut()
+            .filter(|wait| wait.code.starts_with("gate_"))
+        {
+            let next = wait.subject.as_ref().and_then(|name| name.parse().ok());
+            let next = next.filter(|name| plan.nodes.contains_key(name));
+            if let Some(name) = next.filter(|name| !is_heard(view, name)) {
+                *wait = silent(state, view, plan, &name);
+            }
+        }
+    }
+    let slot = format!("gate_{}", Gate::Slot);
+    let works = waits.iter().filter(|wait| wait.code.starts_with("host_"));
+    let works: BTreeSet<Option<PlanId>> = works.map(|wait| wait.plan).collect();
+    let waits_for_slot = |wait: &&Wait| works.contains(&wait.plan) && wait.code == slot;
+    let later: BTreeSet<Option<String>> = waits
+        .iter()
+        .filter(waits_for_slot)
+        .map(|wait| wait.subject.clone())
+        .collect();
+    waits.retain(|wait| !(wait.code.starts_with("gate_") && later.contains(&wait.subject)));
+    // The same where another plan has it out of service.
+    let slots = waits
+        .iter()
+        .filter(|wait| wait.code == slot && wait.plan.is_some());
+    let slots: BTreeSet<Option<String>> = slots.map(|wait| wait.subject.clone()).collect();
+    waits.retain(|wait| {
+        wait.code == slot || !wait.code.starts_with("gate_") || !slots.contains(&wait.subject)
+    });
+    let mut said = BTreeSet::new();
+    // A silent host may be in the way of several.
+    waits.retain(|wait| wait.code.starts_with("gate_") || said.insert(wait.subject.clone()));
+    waits
+}
+
+/// What a plan waits for that nobody has executed.
+pub fn pending(state: &State, plan: &Plan) -> Wait {
+    if let Err(fenced) = preconditions::epoch_fence(state, plan) {
+        let cancel = format!("aegis-updates plan cancel {}", plan.id);
+        let wait = Wait::new(
+            WaitKind::Offer,
+            fenced.code(),
+            Some(plan.id.to_string()),
+            fenced.to_string(),
+        );
+        return wait.help("to cancel it, so that you can create a new plan", cancel);
+    }
+    match approvals::check(state, plan) {
+        Err(Refusal::NotApproved {
+            needed,
+            by,
+            missing,
+            ..
+        }) => waiting::not_approved(plan.id, needed, &by, &missing),
+        _ => {
+            let all = || state.nodes.keys().cloned().collect();
+            let names = plan.asked_nodes.clone().unwrap_or_else(all);
+            match apart(state, plan.kind, &plan.strategy, &names) {
+                Err(Refusal::PlanLive { plan: live }) => waiting::behind(plan.id, live),
+                _ => waiting::not_executed(plan.id),
+            }
+        }
+    }
+}
+
+fn of_node(state: &State, view: &ClusterView, node: &Node) -> Option<Wait> {
+    let name = &node.name;
+    let host = view.hosts.get(name)?;
+    let Some(sample) = host.fresh() else {
+        // A leader that has just begun has heard nobody.
+        let silent = host.silent_for > HEALTH_AGE_MAX;
+        return silent.then(|| waiting::daemon_silent(name, host.probed).since(host.silent_for.0));
+    };
+    if !sample.healthy {
+        return Some(down(state, view, node, host, sample));
+    }
+    if let Some(what) = &node.drifted {
+        return Some(waiting::drifted(name, what));
+    }
+    if let Some(what) = &sample.remarks.trouble {
+        return Some(waiting::host_trouble(name, what));
+    }
+    let kept_away = sample.drained || !sample.ready;
+    kept_away.then(|| waiting::out_of_balancer(name))
+}
+
+fn down(state: &State, view: &ClusterView, node: &Node, host: &Host, sample: &Sample) -> Wait {
+    let why = sample.remarks.unwell.as_deref().unwrap_or("no response");
+    let mut wait = waiting::database_down(&node.name, why);
+    wait.for_ms = host.unhealthy_for.map(|unhealthy_for| unhealthy_for.0);
+    let is_installed = |release: &Release| node.database.installed == Some(release.sha256);
+    if no_return::passed(state).any(is_installed) && state.live_plan().is_none() {
+        wait = wait.help_forward();
+    }
+    let releases = match state.live_plan() {
+        Some(plan) if plan.cancelling => vec![Help {
+            when: "to roll it back now".to_owned(),
+            command: format!("aegis-updates rollback {}", plan.id),
+        }],
+        Some(_) => Vec::new(),
+        None if sample.remarks.trouble.is_some() => Vec::new(),
+        None => one_version::helps(state, &runs(state, view), Some(&node.name)),
+    };
+    // It may well have fallen ill by itself.
+    releases.into_iter().fold(wait, |wait, help| {
+        let when = format!("if the release is the cause, {}", help.when);
+        wait.help(when, help.command)
+    })
+}
+
+/// What a person should know before a plan begins.
+pub fn cautions(state: &State, view: &ClusterView) -> Vec<String> {
+    let of_nodes = state
+        .nodes
+        .values()
+        .filter_map(|node| of_node(state, view, node));
+    let pressing = of_nodes.filter(|wait| wait.kind == WaitKind::NeedsPerson);
+    let approvers = match approvals::needed(state) {
+        0 => None,
+        1 => Some("the plan needs one approval from another approver to start".to_owned()),
+        more => Some(format!(
+            "the plan needs {more} approvals from other approvers to start"
+        )),
+    };
+    let of_nodes = pressing.map(|wait| wait.detail);
+    let settings = changed_settings(state, view)
+        .map(|(name, how)| format!("{name} will restart with changed settings: {how}"));
+    let all = approvers.into_iter().chain(of_nodes);
+    all.chain(settings).collect()
+}
+
+/// Databases that were started with other settings than are configured now.
+fn configured(state: &State, view: &ClusterView) -> Option<Wait> {
+    let changed = changed_settings(state, view).map(|(name, _)| name.as_str());
+    let changed: Vec<&str> = changed.collect();
+    let is_said = !changed.is_empty() && state.live_plan().is_none();
+    is_said.then(|| waiting::new_settings(&changed))
+}
+
+fn changed_settings<'a>(
+    state: &'a State,
+    view: &'a ClusterView,
+) -> impl Iterator<Item = (&'a NodeName, &'a str)> {
+    state.nodes.keys().filter_map(|name| {
+        let sample = view.hosts.get(name).and_then(Host::fresh)?;
+        Some((name, sample.remarks.pending.as_deref()?))
+    })
+}
+
+/// Two versions, and no plan that is at work on it.
+fn mixed(state: &State, view: &ClusterView) -> Option<Wait> {
+    let runs = runs(state, view);
+    let mut versions: BTreeMap<Digest, Vec<&str>> = BTreeMap::new();
+    for (name, digest) in &runs {
+        versions.entry(*digest).or_default().push(name.as_str());
+    }
+    if versions.len() < 2 || state.live_plan().is_some() {
+        return None;
+    }
+    let told = versions.iter().map(|(digest, nodes)| {
+        let version = version_of(state, view, *digest);
+        format!("{version} on {}", few(nodes))
+    });
+    let told = told.collect::<Vec<_>>().join("; ");
+    let mut wait = waiting::mixed(&told, is_by_scope(state, &runs));
+    // What each team wants for itself is nobody's to undo.
+    if wait.kind != WaitKind::Offer {
+        wait.help = one_version::helps(state, &runs, None);
+    }
+    Some(wait)
+}
+
+/// Each scope runs one version, and so do all other nodes: somebody rolls them apart.
+fn is_by_scope(state: &State, runs: &BTreeMap<&NodeName, Digest>) -> bool {
+    let is_one = |is_in: &dyn Fn(&NodeName) -> bool| {
+        let theirs = runs.iter().filter(|(name, _)| is_in(name));
+        theirs
+            .map(|(_, digest)| digest)
+            .collect::<BTreeSet<_>>()
+            .len()
+            <= 1
+    };
+    let scopes = || state.scopes.values();
+    let in_none = |name: &NodeName| !scopes().any(|scope| scope.nodes.contains(name));
+    scopes().next().is_some()
+        && is_one(&in_none)
+        && scopes().all(|scope| is_one(&|name| scope.nodes.contains(name)))
+}
+
+/// Later snapshots wait behind it.
+fn backups(snapshot: &snapshots::Snapshot) -> Option<Wait> {
+    let missing: Vec<&str> = snapshot.without_backup().map(NodeName::as_str).collect();
+    let detail = format!(
+        "state snapshot {} is waiting for the database backup on {}",
+        snapshot.id,
+        few(&missing)
+    );
+    let abort = format!("aegis-updates snapshot abort {}", snapshot.id);
+    (!missing.is_empty())
+        .then(|| Wait::new(WaitKind::Offer, "backing_up", None, detail).help("to abort it", abort))
+}
+
+/// By the newest snapshot that says anything of it.
+fn other_records(state: &State) -> Vec<Wait> {
+    let mut taken = state.snapshots.values().rev();
+    let newest =
+        taken.find(|snapshot| matches!(snapshot.status, snapshots::Status::Committed { .. }));
+    let differ = newest.into_iter().flat_map(|snapshot| snapshot.differ());
+    let members = differ.filter(|name| state.nodes.contains_key(*name));
+    members.map(waiting::other_records).collect()
+}
+
+/// Nodes that run what must not run any more. Nothing stops them: a database that serves is worth more than none.
+fn revoked(state: &State, view: &ClusterView) -> Vec<Wait> {
+    let runs = runs(state, view);
+    let wait = |quarantine: &Quarantine| {
+        let of_it = runs
+            .iter()
+            .filter(|(_, digest)| **digest == quarantine.sha256);
+        let nodes: Vec<&NodeName> = of_it.map(|(name, _)| *name).collect();
+        let leaving = leave_revoked::leaving(state).filter(|(_, node, _)| nodes.contains(&node));
+        let leaving: Vec<_> = leaving.map(|(_, node, when)| (node, when)).collect();
+        let mut wait = waiting::revoked(quarantine, &nodes, &leaving);
+        wait.help = one_version::helps(state, &runs, Some(nodes.first()?));
+        let others = "to list other releases";
+        Some(match wait.help.is_empty() {
+            true => wait.help(others, "aegis-updates release list"),
+            false => wait,
+        })
+    };
+    let known = state.quarantine.values();
+    let known = known.filter(|known| known.is_revoked() && state.live_plan().is_none());
+    known.filter_map(wait).collect()
+}
+
+/// Either the release or a builder is not what it seems. It is told until somebody has dealt with it.
+fn disputed(state: &State) -> impl Iterator<Item = Wait> {
+    let all = state
+        .repositories
+        .values()
+        .flat_map(|known| &known.metadata.disputed);
+    let open = all.filter(|(sha256, _)| !state.quarantine.contains_key(*sha256));
+    open.map(|(_, dispute)| waiting::disputed(dispute))
+}
+
+/// What each node runs, else what would be started.
+fn runs<'a>(state: &'a State, view: &ClusterView) -> BTreeMap<&'a NodeName, Digest> {
+    let of = |node: &'a Node| {
+        let sample = view.hosts.get(&node.name).and_then(Host::fresh);
+        let running = sample.and_then(|sample| sample.digest);
+        let reported = || node.database.digest.or(node.database.installed);
+        Some((&node.name, running.or_else(reported)?))
+    };
+    state.nodes.values().filter_map(of).collect()
+}
+
+/// As a node that runs it says, else as a plan does.
+fn version_of(state: &State, view: &ClusterView, digest: Digest) -> String {
+    let samples = view.hosts.values().filter_map(Host::fresh);
+    let mut said = samples.filter(|sample| sample.digest == Some(digest));
+    let said = said.find_map(|sample| sample.version.clone());
+    let planned = || {
+        let releases = state
+            .plans
+            .values()
+            .filter_map(|plan| plan.release.as_ref());
+        let mut releases = releases.filter(|release| release.sha256 == digest);
+        releases.next().map(|release| release.version.to_string())
+    };
+    said.or_else(planned).unwrap_or_else(|| digest.short())
+}
+
+/// The repository has a newer release than every node runs.
+fn released(state: &State, view: &ClusterView) -> Option<Wait> {
+    let repository = state.repositories.get(&())?;
+    let newest = roll_newest::offered(state)?;
+    let is_older = |node: &Node| {
+        let running = node.database.version.as_deref();
+        running.is_some_and(|running| version::is_newer(&newest.version, running))
+    };
+    let is_new = !state.nodes.is_empty()
+        && state.nodes.values().all(is_older)
+        && state.live_plan().is_none()
+        && !state.quarantine.contains_key(&newest.sha256)
+        && !was_left(state, newest.sha256);
+    let against = unattended::against(state, view);
+    let window = repository.window.as_ref();
+    is_new.then(|| waiting::released(&newest.version, window, &against))
+}
+
+/// It was taken back after its plan had ended: who wants it again knows its version.
+fn was_left(state: &State, release: Digest) -> bool {
+    let mut left = state.plans.values().filter_map(|plan| plan.takes_back);
+    left.any(|plan| {
+        let left = state
+            .plans
+            .get(&plan)
+            .and_then(|plan| plan.release.as_ref());
+        left.is_some_and(|left| left.sha256 == release)
+    })
+}
+
+fn watched(state: &State) -> Option<Wait> {
+    let watched = state.nodes.values().filter(|node| node.watched);
+    let names: Vec<&str> = watched.map(|node| node.name.as_str()).collect();
+    (!names.is_empty()).then(|| waiting::watched(&names))
+}
+
+fn two_nodes(state: &State) -> Option<Wait> {
+    let mut voters = state.head.membership.voters.iter();
+    let voter = state.node_of_member(*voters.next()?)?;
+    let is_alone = state.nodes.len() == 2 && voters.next().is_none();
+    is_alone.then(|| waiting::two_nodes(voter.name.as_str()))
+}

@@ -1,0 +1,147 @@
+//! The gates that rest on what the leader alone sees now, beside those that every member judges (`machine::gates`).
+//! Evidence too old is unknown, and unknown is unsafe. Stored health opens nothing here.
+
+use crate::base::ids::MemberId;
+use crate::base::limits::QUORUM_ACK_AGE_MAX;
+use crate::base::numbers::majority;
+use crate::decision::{order, quorum};
+use crate::fleet::intent::Evidence;
+use crate::fleet::node::Node;
+use crate::fleet::view::ClusterView;
+use crate::plans::gates::{BlockedGate, Gate};
+use crate::plans::plan::Plan;
+use crate::state_machine::gates;
+use crate::state_machine::gates::Seen;
+use crate::state_machine::state::State;
+
+/// Every gate that is shut for updating this node now.
+pub fn for_update(state: &State, view: &ClusterView, plan: &Plan, node: &Node) -> Vec<BlockedGate> {
+    let mut blocked = Vec::new();
+    blocked.extend(quorum_acknowledged(view).err());
+    if !plan.strategy.hard_fork {
+        blocked.extend(members(state, view, node).err());
+    }
+    blocked.extend(gates::for_update(state, &seen(view), plan, node));
+    blocked.extend(membership(state, view, plan, node).err());
+    blocked.extend(quorum::is_being_lost(state, view, plan).err());
+    blocked.extend(safe_to_stop(view, node).err());
+    blocked
+}
+
+/// The gates of a rollback: an unhealthy node waits for nothing but the quorum.
+pub fn for_rollback(
+    state: &State,
+    view: &ClusterView,
+    plan: &Plan,
+    node: &Node,
+) -> Vec<BlockedGate> {
+    let mut blocked = Vec::new();
+    blocked.extend(quorum_acknowledged(view).err());
+    blocked.extend(membership(state, view, plan, node).err());
+    let sick = order::is_sick(view, node);
+    blocked.extend(gates::for_rollback(state, &seen(view), plan, node, sick));
+    blocked
+}
+
+pub fn seen(view: &ClusterView) -> Seen<'_> {
+    let hosts = view.hosts.iter();
+    Seen::new(hosts.filter_map(|(name, host)| Some((name, host.fresh_health()?))))
+}
+
+/// The same, for the record.
+pub fn evidence(view: &ClusterView) -> Vec<Evidence> {
+    let seen = view.hosts.iter().filter_map(|(name, host)| {
+        let sample = host.fresh()?;
+        Some(Evidence {
+            node: name.clone(),
+            healthy: sample.healthy,
+            age_ms: host.age()?.0,
+        })
+    });
+    seen.collect()
+}
+
+pub fn quorum_acknowledged(view: &ClusterView) -> Result<(), BlockedGate> {
+    match view.quorum_ack_age {
+        Some(age) if age <= QUORUM_ACK_AGE_MAX => Ok(()),
+        Some(age) => Err(BlockedGate::new(
+            Gate::Quorum,
+            format!("a majority of the voters last responded {age} ago"),
+        )),
+        None => Err(BlockedGate::new(
+            Gate::Quorum,
+            "a majority of the voters has not responded to this leader yet",
+        )),
+    }
+}
+
+/// The voters that could carry on if this host and every slot holder's never came back.
+pub fn members(state: &State, view: &ClusterView, candidate: &Node) -> Result<(), BlockedGate> {
+    let configured = &state.head.membership.voters;
+    if configured.len() < 3 {
+        return Ok(());
+    }
+    let stays = |member: &&MemberId| {
+        let node = state.node_of_member(**member);
+        !node.is_some_and(|node| node.name == candidate.name || node.slot.is_some())
+    };
+    let caught_up =
+        |member: &MemberId| view.voters.get(member).is_some_and(|voter| voter.caught_up);
+    let (able, behind): (Vec<&MemberId>, Vec<&MemberId>) = configured
+        .iter()
+        .filter(stays)
+        .partition(|member| caught_up(member));
+    let needed = majority(configured.len());
+    if able.len() >= needed {
+        return Ok(());
+    }
+    let behind: Vec<String> = behind
+        .into_iter()
+        .map(|member| called(state, *member))
+        .collect();
+    let missing = match behind.is_empty() {
+        true => String::new(),
+        false => format!("; lagging or unreachable: {}", behind.join(", ")),
+    };
+    let detail = format!(
+        "only {} of {} voters would remain without {} (quorum is {needed}){missing}",
+        able.len(),
+        configured.len(),
+        candidate.name,
+    );
+    Err(BlockedGate::new(Gate::Members, detail))
+}
+
+/// As the state says it, and as consensus does: a change that is made and not applied here yet counts too.
+fn membership(
+    state: &State,
+    view: &ClusterView,
+    plan: &Plan,
+    node: &Node,
+) -> Result<(), BlockedGate> {
+    gates::membership(state, plan, node)?;
+    if view.membership_changing {
+        let detail = "a membership change is in progress";
+        return Err(BlockedGate::new(Gate::Membership, detail));
+    }
+    Ok(())
+}
+
+fn safe_to_stop(view: &ClusterView, node: &Node) -> Result<(), BlockedGate> {
+    match view.hosts.get(&node.name).and_then(|host| host.fresh()) {
+        None => Err(BlockedGate::new(
+            Gate::SafeToStop,
+            format!("the host of {} has not reported recently", node.name),
+        )),
+        Some(sample) => sample
+            .safe_to_stop
+            .clone()
+            .map_err(|why| BlockedGate::new(Gate::SafeToStop, why)),
+    }
+}
+
+/// A voter as people know it: by its node, where it has one.
+fn called(state: &State, member: MemberId) -> String {
+    let node = state.node_of_member(member);
+    node.map_or_else(|| format!("member {member}"), |node| node.name.to_string())
+}

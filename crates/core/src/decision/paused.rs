@@ -1,0 +1,192 @@
+//! What keeps a paused plan from going on when it is resumed. Whatever does is named, and resuming is not offered.
+
+use crate::base::ids::NodeName;
+use crate::base::limits::HEALTH_AGE_MAX;
+use crate::base::numbers::majority;
+use crate::decision::waiting::{self, Wait, purpose, to};
+use crate::fleet::node::Node;
+use crate::fleet::view::{ClusterView, Host};
+use crate::plans::gates::Gate;
+use crate::plans::plan::{Direction, Plan, Status as PlanStatus};
+use crate::plans::progress::Status;
+use crate::state_machine::state::State;
+
+pub fn wait(state: &State, view: &ClusterView, plan: &Plan) -> Wait {
+    let spare = has_one_to_spare(state, view, plan);
+    let silent = |node: &Node| {
+        let status = plan.nodes.get(&node.name).map(|node| &node.status);
+        let skipped = matches!(status, Some(Status::Skipped { .. }));
+        // A skipped one is missed only where nobody else can be spared.
+        let is_missed = is_silent(view, &node.name) && !(skipped && spare);
+        is_missed.then(|| Silent {
+            node: node.name.clone(),
+            can_be_skipped: goes_on_without(state, view, plan, &node.name),
+        })
+    };
+    let failed = |node: &&Node| {
+        let status = plan.nodes.get(&node.name).map(|node| &node.status);
+        let at_work = matches!(
+            status,
+            Some(Status::Updating { .. } | Status::RollingBack { .. })
+        );
+        let heard = view.hosts.get(&node.name).and_then(Host::fresh);
+        let ill = heard.is_some_and(|sample| !sample.healthy);
+        let out = heard.is_some() && node.slot.is_some();
+        matches!(status, Some(Status::Failed { .. })) || (!at_work && (ill || out))
+    };
+    let is_others = |node: &&Node| {
+        let live = state.live_plan_of(&node.name);
+        live.is_some_and(|live| live.id != plan.id)
+    };
+    let nodes = || state.nodes.values().filter(|node| !is_others(node));
+    let obstacles = Obstacles {
+        silent: nodes().filter_map(silent).collect(),
+        failed: nodes()
+            .filter(failed)
+            .map(|node| node.name.clone())
+            .collect(),
+        is_quarantined: plan
+            .release
+            .as_ref()
+            .is_some_and(|release| state.quarantine.contains_key(&release.sha256)),
+    };
+    paused(plan, &obstacles)
+}
+
+fn is_silent(view: &ClusterView, name: &NodeName) -> bool {
+    let host = view.hosts.get(name);
+    host.is_some_and(|host| host.fresh().is_none() && host.silent_for > HEALTH_AGE_MAX)
+}
+
+/// Skipping that node, whose host is silent, is enough for the plan to go on, or to end.
+pub fn goes_on_without(state: &State, view: &ClusterView, plan: &Plan, name: &NodeName) -> bool {
+    let skips = |status: &Status| status.skip(String::new()).is_ok();
+    let can_be_skipped = plan.nodes.get(name).is_some_and(|node| skips(&node.status));
+    let is_out = state
+        .nodes
+        .get(name)
+        .is_some_and(|node| node.slot.is_some());
+    let mut others = plan.nodes.iter().filter(|(other, _)| *other != name);
+    let is_last = others.all(|(_, other)| !skips(&other.status));
+    let goes_on = is_last || (!is_out && has_one_to_spare(state, view, plan));
+    can_be_skipped && plan.may_leave_behind() && goes_on
+}
+
+/// One more node may leave while those that are missing stay away: of daemons and databases enough are left.
+fn has_one_to_spare(state: &State, view: &ClusterView, plan: &Plan) -> bool {
+    let voters = view.voters.values();
+    let able = voters.filter(|voter| voter.caught_up).count();
+    let hosts = view.hosts.values();
+    let healthy = hosts
+        .filter(|host| host.fresh_health() == Some(true))
+        .count();
+    let needed = plan.strategy.min_available_of(state.nodes.len());
+    (able > majority(view.voters.len()) || view.voters.len() < 3) && healthy > needed
+}
+
+/// What holds a paused plan up.
+#[derive(Debug, Default)]
+struct Obstacles {
+    silent: Vec<Silent>,
+    /// Nodes that failed, or are out of service for nothing.
+    failed: Vec<NodeName>,
+    /// Its release is not rolled any more.
+    is_quarantined: bool,
+}
+
+/// A node whose daemon nobody hears.
+#[derive(Debug)]
+struct Silent {
+    node: NodeName,
+    /// And the plan can then go on.
+    can_be_skipped: bool,
+}
+
+fn paused(plan: &Plan, obstacles: &Obstacles) -> Wait {
+    let id = plan.id;
+    let why = plan.detail.as_deref().unwrap_or("an operator paused it");
+    let detail = format!("{} is paused: {why}", purpose(plan));
+    let mut wait = Wait::needs_person("paused", &id, detail);
+    for Silent {
+        node,
+        can_be_skipped,
+    } in &obstacles.silent
+    {
+        if *can_be_skipped {
+            let skip = format!("aegis-updates node skip {node}");
+            wait = wait.help(format!("to continue without {node}"), skip);
+        }
+        wait = wait
+            .help(
+                format!("on {node}, if the host is up (then check the status again)"),
+                "systemctl start aegis-updates",
+            )
+            .help_the_lost(node);
+    }
+    let of = match plan.status {
+        PlanStatus::Paused { of, .. } => of,
+        _ => Direction::Forward,
+    };
+    let can_turn = of == Direction::Forward && plan.can_turn();
+    // What is held up would be paused again at once.
+    let stands = obstacles.is_quarantined || !obstacles.failed.is_empty();
+    if obstacles.silent.is_empty() && !(stands && can_turn) {
+        let when = match plan.cancelling {
+            true => "to finish cancelling it".to_owned(),
+            false => format!("to continue to {}", leads_to(plan, of)),
+        };
+        wait = wait.help(when, resume(plan));
+    }
+    if plan.past_no_return {
+        wait = wait.help_forward();
+    } else if can_turn {
+        let when = format!("to roll back to {}", waiting::before(plan));
+        wait = wait.help(when, format!("aegis-updates rollback {id}"));
+    }
+    if can_turn && plan.strategy.snapshot && plan.snapshot.is_none() {
+        wait = without_backups(wait, plan, stands);
+    }
+    let failed = |node: &&NodeName| {
+        let progress = plan.nodes.get(*node);
+        progress.is_some_and(|progress| progress.status.retry().is_ok())
+    };
+    match obstacles.failed.iter().find(failed).filter(|_| can_turn) {
+        Some(node) => wait.help(
+            format!("to retry {node}"),
+            format!("aegis-updates node retry {node}"),
+        ),
+        None => wait,
+    }
+}
+
+/// A database that is down makes none. `stands`: resuming was not offered, because of it.
+fn without_backups(wait: Wait, plan: &Plan, stands: bool) -> Wait {
+    let id = plan.id;
+    let pass = format!("aegis-updates plan override {id} snapshot --reason TEXT");
+    match plan.overridden.contains(&Gate::Snapshot) {
+        true if stands && plan.cost.began_run_ms.is_none() => {
+            wait.help("to continue without database backups", resume(plan))
+        }
+        true => wait,
+        false => wait.help("to skip the database backups (then resume the plan)", pass),
+    }
+}
+
+fn resume(plan: &Plan) -> String {
+    let id = plan.id;
+    match plan.status {
+        // A person has to say which way.
+        PlanStatus::Paused {
+            of: Direction::Forward,
+            quorum_lost: true,
+        } if plan.can_turn() => format!("aegis-updates plan resume {id} --forward"),
+        _ => format!("aegis-updates plan resume {id}"),
+    }
+}
+
+fn leads_to(plan: &Plan, of: Direction) -> String {
+    match of {
+        Direction::Forward => to(plan),
+        Direction::Back => "the previous version".to_owned(),
+    }
+}

@@ -1,0 +1,243 @@
+//! The next act of a plan that goes forward.
+
+use crate::base::duration::Millis;
+use crate::base::ids::NodeName;
+use crate::base::limits::GRANT_AGE_MAX;
+use crate::decision::decide::Decision;
+use crate::decision::housekeeping::patience;
+use crate::decision::paused::goes_on_without;
+use crate::decision::waiting::{self, Wait};
+use crate::decision::{gates, handoff, order};
+use crate::fleet::intent::{OthersHealthy, PermitKind};
+use crate::fleet::node::Node;
+use crate::fleet::view::{ClusterView, Host};
+use crate::plans::gates::BlockedGate;
+use crate::plans::plan::{self, Plan};
+use crate::plans::progress::{Progress, Status, Step};
+use crate::plans::spec::Kind;
+use crate::plans::strategy::{OnNodeFailure, OnUnreachable};
+use crate::state_machine::commands::{Command, FailHandoff, Grant, Purpose};
+use crate::state_machine::state::State;
+
+pub fn next(state: &State, view: &ClusterView, plan: &Plan) -> Decision {
+    let mut waits = Vec::new();
+    for (name, progress, node) in plan.nodes.join(&state.nodes) {
+        match &progress.status {
+            Status::Pending | Status::Staging => {
+                let for_ms = state.run_ms().saturating_sub(progress.since_run_ms);
+                waits.push(match is_heard(view, name) {
+                    true => waiting::staging(plan, name, for_ms),
+                    false => silent(state, view, plan, name),
+                });
+            }
+            Status::Updating { .. } => match in_hand(state, view, plan, node) {
+                Some(command) => return Decision::propose(command),
+                None => waits.push(host_works(state, view, plan, node)),
+            },
+            _ => {}
+        }
+    }
+    if !plan.all_staged() {
+        return Decision::wait(waits);
+    }
+    grant_next(state, view, plan, waits)
+}
+
+/// A grant that its host never began, and may not begin any more, is made again on fresh evidence; so is one that an
+/// operator released, when its host is heard again.
+fn in_hand(state: &State, view: &ClusterView, plan: &Plan, node: &Node) -> Option<Command> {
+    let released = node.intent.is_none() && node.slot.is_none();
+    let again = released || is_stale(state, view, node);
+    if !again || node.past_boundary() {
+        return None;
+    }
+    let heard = is_heard(view, &node.name);
+    let (purpose, blocked) = gates_of(state, view, plan, node);
+    (heard && blocked.is_empty()).then(|| grant(view, plan, node, purpose))
+}
+
+/// An unhealthy node of a plan that leads back waits for nothing but the quorum, as in any rollback.
+fn gates_of(
+    state: &State,
+    view: &ClusterView,
+    plan: &Plan,
+    node: &Node,
+) -> (Purpose, Vec<BlockedGate>) {
+    if plan.is_rollback() && order::is_sick(view, node) {
+        let purpose = Purpose::Rollback { marked: true };
+        return (purpose, gates::for_rollback(state, view, plan, node));
+    }
+    let blocked = gates::for_update(state, view, plan, node);
+    (Purpose::Update, blocked)
+}
+
+/// The grant is unanswered and can no longer be begun: another term's, or too old.
+pub fn is_stale(state: &State, view: &ClusterView, node: &Node) -> bool {
+    let Some(granted) = node
+        .intent
+        .as_ref()
+        .and_then(|intent| intent.granted.as_ref())
+    else {
+        return false;
+    };
+    let old = granted.term != view.term
+        || state.run_ms().saturating_sub(granted.run_ms) > GRANT_AGE_MAX.0;
+    old && node.answered.is_none() && node.permitted(PermitKind::Drain).is_none()
+}
+
+fn grant_next(state: &State, view: &ClusterView, plan: &Plan, mut waits: Vec<Wait>) -> Decision {
+    let staged = plan
+        .nodes
+        .join(&state.nodes)
+        .filter_map(|(_, progress, node)| (progress.status == Status::Staged).then_some(node));
+    let Some(node) = order::first(view, plan.strategy.order, staged) else {
+        return Decision::wait(waits);
+    };
+    let (purpose, blocked) = gates_of(state, view, plan, node);
+    if !blocked.is_empty() {
+        waits.extend(waiting::gates(plan.id, &node.name, &blocked));
+        waits.extend(blocked_by_silent(state, view, node));
+        return Decision {
+            waits,
+            ..Decision::default()
+        };
+    }
+    if handoff::is_due(state, view, node) {
+        return hand_over(state, view, plan);
+    }
+    Decision {
+        waits,
+        ..Decision::propose(grant(view, plan, node, purpose))
+    }
+}
+
+/// Leadership leaves this member first; with nobody to take it, that is recorded.
+pub fn hand_over(state: &State, view: &ClusterView, plan: &Plan) -> Decision {
+    match handoff::target(state, view, plan) {
+        Some(target) => Decision {
+            handoff: Some(target),
+            ..Decision::default()
+        },
+        None => Decision::propose(Command::FailHandoff(FailHandoff {
+            target: None,
+            reason: "no other voter is caught up and free".to_owned(),
+        })),
+    }
+}
+
+pub fn grant(view: &ClusterView, plan: &Plan, node: &Node, purpose: Purpose) -> Command {
+    let mut evidence = gates::evidence(view);
+    Command::Grant(Grant {
+        plan: plan.id,
+        revision: plan.revision,
+        node: node.name.clone(),
+        after: node.generation,
+        purpose,
+        others: OthersHealthy::out_of(&mut evidence, &node.name, view.hosts.keys()),
+        evidence,
+    })
+}
+
+/// As much as a database may need that reads all its data first.
+const LONG: Millis = Millis::seconds(600);
+
+/// The wait for a host that works on its node.
+pub fn host_works(state: &State, view: &ClusterView, plan: &Plan, node: &Node) -> Wait {
+    if plan.nodes.get(&node.name).is_some_and(Progress::is_drained) {
+        let until = plan.until.map_or(0, |until| until.run_ms);
+        let left_ms = until.saturating_sub(state.run_ms());
+        let heard = view.hosts.get(&node.name).and_then(Host::fresh).is_some();
+        return match left_ms {
+            0 if !heard => silent(state, view, plan, &node.name),
+            _ => waiting::drained(&node.name, left_ms),
+        };
+    }
+    let Some(sample) = view.hosts.get(&node.name).and_then(Host::fresh) else {
+        return silent(state, view, plan, &node.name);
+    };
+    let Some(progress) = plan.nodes.get(&node.name) else {
+        return waiting::host_working(&node.name, None, None);
+    };
+    let (Status::Updating { step } | Status::RollingBack { step }) = progress.status else {
+        return waiting::host_working(&node.name, None, None);
+    };
+    if let Some(what) = sample.remarks.trouble.as_deref()
+        && step == Some(Step::Soaking)
+        && sample.healthy
+    {
+        return waiting::host_objects(&node.name, what);
+    }
+    let unwell = sample.remarks.unwell.as_deref().filter(|_| !sample.healthy);
+    let for_ms = state.run_ms().saturating_sub(progress.since_run_ms);
+    let wait = waiting::host_working(&node.name, step, unwell).since(for_ms);
+    let patience = step.and_then(|step| patience(plan, node, step));
+    let Some(patience) = patience.filter(|_| unwell.is_some()) else {
+        return wait;
+    };
+    let back = progress.rollback_target.as_ref();
+    let back = back.map(|back| match plan.kind {
+        Kind::Restart => waiting::before(plan),
+        Kind::Update | Kind::Drain | Kind::Rollback => back.version.clone(),
+    });
+    // A node that fails on its way back needs a person.
+    let goes_on = matches!(progress.status, Status::Updating { .. }) && !plan.leads_back();
+    let back = back.filter(|_| goes_on);
+    let left_ms = patience.0.saturating_sub(for_ms);
+    let on_failure = match plan.past_no_return {
+        true => OnNodeFailure::Pause,
+        false => plan.strategy.on_node_failure,
+    };
+    let next = match (back, on_failure) {
+        (None, _) => "the node needs an operator, unless it recovers first".to_owned(),
+        (Some(_), OnNodeFailure::Pause) => {
+            "the plan pauses for an operator, unless the node recovers first".to_owned()
+        }
+        (Some(version), OnNodeFailure::RollbackNode | OnNodeFailure::RollbackAll) => {
+            format!("the node is rolled back to {version}, unless it recovers first")
+        }
+    };
+    let wait = wait.then(next).within(left_ms);
+    match step {
+        Some(Step::Verifying) => {
+            let more = Millis(patience.0.saturating_mul(2).max(LONG.0));
+            let edit = format!("plan edit {} --verify-deadline {more}", plan.id);
+            wait.help("to extend the deadline", format!("aegis-updates {edit}"))
+        }
+        _ => wait,
+    }
+}
+
+/// A host that the plan waits for is silent: how long, and what the strategy does about it.
+pub fn silent(state: &State, view: &ClusterView, plan: &Plan, name: &NodeName) -> Wait {
+    let silent_for = view.hosts.get(name).map_or(0, |host| host.silent_for.0);
+    let can_be_skipped = goes_on_without(state, view, plan, name);
+    if plan.status != plan::Status::InProgress {
+        return waiting::host_silent(
+            name,
+            "the plan continues when it is reachable",
+            can_be_skipped,
+        )
+        .since(silent_for);
+    }
+    let next = match plan.strategy.on_unreachable {
+        OnUnreachable::Pause => "the plan pauses",
+        OnUnreachable::Skip => "the plan skips the node",
+    };
+    let left = plan.strategy.unreachable_after.0.saturating_sub(silent_for);
+    let wait = waiting::host_silent(name, next, can_be_skipped);
+    wait.since(silent_for).within(left)
+}
+
+pub fn is_heard(view: &ClusterView, name: &NodeName) -> bool {
+    let host = view.hosts.get(name);
+    host.is_some_and(|host| host.fresh().is_some())
+}
+
+/// Names the slot holder that does not answer, with what an operator can do about it.
+pub fn blocked_by_silent(state: &State, view: &ClusterView, candidate: &Node) -> Vec<Wait> {
+    let holders = state.slots_besides(&candidate.name);
+    let silent = holders.filter(|node| !is_heard(view, &node.name));
+    silent
+        .map(|node| waiting::slot_held_by_silent(&node.name))
+        .collect()
+}

@@ -1,0 +1,491 @@
+//! Why nothing happens at this moment, and what needs a person. Every such sentence of the program stands here, with
+//! what follows by itself and what helps. When each of them holds is worked out elsewhere.
+
+use std::collections::BTreeSet;
+
+use semver::Version;
+
+pub use super::wait::{Help, Wait, WaitKind};
+use crate::access::replacement::Replacement;
+use crate::base::ids::{NodeName, PlanId};
+use crate::base::text::few;
+use crate::fleet::ca_replacement::Phase;
+use crate::plans::gates::BlockedGate;
+use crate::plans::plan::Plan;
+use crate::plans::progress::Step;
+use crate::plans::spec::Kind;
+use crate::plans::window::Window;
+use crate::policy::Reason;
+use crate::releases::quarantine::Quarantine;
+use crate::releases::repository::Dispute;
+use crate::state_machine::commands::release::leave_revoked::When;
+
+pub fn not_leading() -> Wait {
+    let detail = "this member is not the leader, or was only just elected";
+    Wait::new(WaitKind::Passing, "not_leading", None, detail)
+        .then("the leader decides the next step")
+}
+
+pub fn no_leader(code: &str, why: &str) -> Wait {
+    let detail = format!("no leader is available: {why}");
+    Wait::new(WaitKind::Passing, code, None, detail)
+        .then("the plan continues when a majority of the daemons is reachable")
+        .help("on each unreachable host", "systemctl start aegis-updates")
+}
+
+/// `silent`: the hosts that gave no answer. `why`: what came instead, of one of them.
+pub fn no_quorum(silent: &[&str], why: Option<&str>) -> Wait {
+    let detail = match silent.is_empty() {
+        true => "all daemons are reachable, but no leader has been elected yet".to_owned(),
+        false => {
+            let why = why.map_or_else(String::new, |why| format!(" ({why})"));
+            format!("no response from {}{why}", few(silent))
+        }
+    };
+    Wait::new(WaitKind::Offer, "no_quorum", None, detail)
+        .then("plans continue when a majority of the daemons is reachable")
+        .help("on each unreachable host", "systemctl start aegis-updates")
+        .help(
+            "if their addresses changed, once per node",
+            "aegis-updates cluster moved NODE HOST:PORT",
+        )
+        .help(
+            "only if a majority of the hosts is permanently lost",
+            "aegis-updates cluster recover",
+        )
+}
+
+/// `voter`: the one whose host must be on.
+pub fn two_nodes(voter: &str) -> Wait {
+    let detail =
+        format!("a two-node cluster has one voter: no roll can run while {voter}'s host is down");
+    Wait::new(WaitKind::Offer, "two_nodes", None, detail)
+        .help("to add a third node, on its host", "aegis-updates adopt")
+}
+
+pub fn new_settings(nodes: &[&str]) -> Wait {
+    let names = few(nodes);
+    let detail = format!("the next restart or roll applies changed settings to {names}");
+    Wait::new(WaitKind::Offer, "new_settings", None, detail).help(
+        "to apply them now",
+        format!("aegis-updates restart --nodes {}", nodes.join(",")),
+    )
+}
+
+pub fn staging(plan: &Plan, node: &NodeName, for_ms: u64) -> Wait {
+    /// Most releases have arrived by then.
+    const USUAL_MS: u64 = 20_000;
+    let wait = Wait::passing("staging", node, format!("{node} is fetching the release"))
+        .then("the first update starts when every node has the release")
+        .since(for_ms);
+    let elsewhere = format!("aegis-updates plan edit {} --url URL", plan.id);
+    match plan.is_update() && for_ms > USUAL_MS {
+        true => wait.help("to fetch it from a faster mirror", elsewhere),
+        false => wait,
+    }
+}
+
+/// What a node does that a plan has taken out of service.
+pub fn doing(step: Option<Step>) -> &'static str {
+    step.map_or("next in line", Step::doing)
+}
+
+/// `unwell`: the last answer of a database that should be healthy in this step.
+pub fn host_working(node: &NodeName, step: Option<Step>, unwell: Option<&str>) -> Wait {
+    let detail = match unwell.filter(|_| step >= Some(Step::Verifying)) {
+        Some(unwell) => format!("{node} has restarted but is not healthy yet: {unwell}"),
+        None => format!("{node} is {}", doing(step)),
+    };
+    Wait::passing("host_working", node, detail)
+}
+
+/// The new release runs there, and something that its own file asks for does not hold.
+pub fn host_objects(node: &NodeName, what: &str) -> Wait {
+    Wait::passing("host_working", node, format!("{node} is serving, but {what}"))
+        .then(format!(
+            "no other node is updated until this is resolved. The checks are defined in config.toml on {node}, which is reread for each attempt"
+        ))
+        .help("to roll back instead", "aegis-updates rollback")
+}
+
+/// The member that is asked was put back from an older copy of itself.
+pub fn outdated(node: &NodeName) -> Wait {
+    let detail = format!(
+        "{node} was restored from an older copy and must rejoin the cluster. The state shown here is stale. Its database keeps running"
+    );
+    Wait::new(
+        WaitKind::NeedsPerson,
+        "outdated_member",
+        Some(node.to_string()),
+        detail,
+    )
+    .help(
+        "first, on another host",
+        format!("aegis-updates cluster remove {node}"),
+    )
+    .help("then, there", "aegis-updates cluster join-token > FILE")
+    .help(
+        "finally, on this host, with its daemon stopped",
+        "aegis-updates cluster join --join-token-file FILE",
+    )
+}
+
+/// `left_ms`: until its time is over.
+pub fn drained(node: &NodeName, left_ms: u64) -> Wait {
+    let detail = format!("{node} is drained, and its host is ready for maintenance");
+    Wait::passing("drained", node, detail)
+        .then("the node returns to rotation automatically")
+        .within(left_ms)
+        .help(
+            "to return it to rotation now",
+            format!("aegis-updates node undrain {node}"),
+        )
+}
+
+/// The host has the node in hand, and nobody hears it. `next`: what the strategy does about it. `can_be_skipped`: the plan can
+/// then go on.
+pub fn host_silent(node: &NodeName, next: &str, can_be_skipped: bool) -> Wait {
+    let detail = format!("the plan is waiting for {node}, whose daemon is unreachable");
+    let wait = Wait::passing("host_silent", node, detail).then(next);
+    match can_be_skipped {
+        true => wait.help_the_silent(node).help(
+            "to continue without it",
+            format!("aegis-updates node skip {node}"),
+        ),
+        false => wait.help_the_silent(node),
+    }
+}
+
+/// Gates are shut before `node`, which comes next. A person may have the plan pass them where that would let it go on.
+pub fn gates<'a>(
+    plan: PlanId,
+    node: &'a NodeName,
+    blocked: &'a [BlockedGate],
+) -> impl Iterator<Item = Wait> + 'a {
+    let can_pass = blocked.iter().all(|shut| shut.gate.can_be_overridden());
+    blocked.iter().map(move |shut| {
+        let code = format!("gate_{}", shut.gate);
+        let detail = format!("{node} is next but is blocked: {}", shut.detail);
+        let mut wait = Wait::passing(&code, node, detail)
+            .then("the plan continues as soon as this check passes");
+        if shut.gate.is_asked_for() {
+            // For long, and as somebody wanted it: shown wherever the cluster is.
+            wait.kind = WaitKind::Offer;
+        }
+        let pass = || {
+            format!(
+                "aegis-updates plan override {plan} {} --reason TEXT",
+                shut.gate
+            )
+        };
+        match can_pass {
+            true => wait.help("to override the check", pass()),
+            false => wait,
+        }
+    })
+}
+
+pub fn slot_held_by_silent(node: &NodeName) -> Wait {
+    let detail = format!("{node} became unreachable while a plan had it out of rotation");
+    Wait::passing("slot_held_by_silent", node, detail)
+        .then("the plan continues when that daemon is reachable again")
+        .help_the_silent(node)
+}
+
+pub fn rollback_notice(plan: &Plan) -> Wait {
+    let why = plan.detail.as_deref().unwrap_or("quorum was lost");
+    Wait::passing("rollback_notice", &plan.id, why)
+        .then("every updated node is rolled back")
+        .help(
+            "to prevent the rollback",
+            format!("aegis-updates plan pause {}", plan.id),
+        )
+}
+
+pub fn no_return(plan: &Plan) -> Wait {
+    let to = to(plan);
+    let detail = match plan.past_no_return {
+        true => format!("past the point of no return: {to} changes the data irreversibly"),
+        false => format!(
+            "{to} changes the data irreversibly: a rollback is possible only until the first node restarts"
+        ),
+    };
+    Wait::new(WaitKind::Offer, "no_return", None, detail)
+}
+
+pub fn cancelling(plan: &Plan) -> Wait {
+    let detail = "the plan is being cancelled; any node in progress is finished first";
+    Wait::passing("cancelling", &plan.id, detail)
+        .then("the plan then ends")
+        .help(
+            "to roll it back now",
+            format!("aegis-updates rollback {}", plan.id),
+        )
+}
+
+pub fn needs_operator(node: &NodeName, why: &str) -> Wait {
+    let detail = format!("{node} did not recover: {why}");
+    Wait::passing("needs_operator", node, detail).then("the plan ends when no node is in progress")
+}
+
+/// `by`: who has approved it already. `missing`: whose yes nobody else's stands for.
+pub fn not_approved(plan: PlanId, needed: usize, by: &[String], missing: &[String]) -> Wait {
+    let left = match needed.saturating_sub(by.len()) {
+        _ if !missing.is_empty() => format!("approval from {}", missing.join(" and ")),
+        1 => "one approval from another approver".to_owned(),
+        more => format!("{more} approvals"),
+    };
+    let detail = match by.is_empty() {
+        true => format!("{plan} needs {left}"),
+        false => format!("{plan} needs {left}; approved by {}", by.join(" and ")),
+    };
+    let subject = Some(plan.to_string());
+    let approve = format!("aegis-updates plan approve {plan} --key FILE --token-file FILE");
+    Wait::new(WaitKind::Offer, "not_approved", subject, detail)
+        .help("to approve it", approve)
+        .help("to cancel it", format!("aegis-updates plan cancel {plan}"))
+}
+
+pub fn not_executed(plan: PlanId) -> Wait {
+    let detail = format!("{plan} was created but has not been started");
+    let subject = Some(plan.to_string());
+    Wait::new(WaitKind::Offer, "not_executed", subject, detail)
+        .then("the plan expires unless it is started")
+        .help("to start it", format!("aegis-updates plan execute {plan}"))
+        .help("to cancel it", format!("aegis-updates plan cancel {plan}"))
+}
+
+pub fn behind(plan: PlanId, live: PlanId) -> Wait {
+    let detail = format!("{plan} was created and can be started after {live} ends");
+    let subject = Some(plan.to_string());
+    Wait::new(WaitKind::Offer, "not_executed", subject, detail)
+        .then("it does not start automatically")
+        .help("to wait", format!("aegis-updates watch {live}"))
+        .help("afterwards", format!("aegis-updates plan execute {plan}"))
+}
+
+/// `serves`: what the leader's own look at the database found.
+pub fn daemon_silent(node: &NodeName, serves: Option<bool>) -> Wait {
+    let detail = match serves {
+        Some(true) => format!("the daemon on {node} is unreachable; its database is still serving"),
+        Some(false) => {
+            format!("the daemon and the database on {node} are both unreachable")
+        }
+        None => format!("the daemon on {node} is unreachable"),
+    };
+    Wait::needs_person("daemon_silent", node, detail).help_the_silent(node)
+}
+
+pub fn other_records(node: &NodeName) -> Wait {
+    let detail = format!("the cluster state on {node} has diverged from the other members");
+    Wait::needs_person("other_records", node, detail)
+        .then("its disk may be damaged, so it should rejoin the cluster")
+        .help(
+            "first, remove it",
+            format!("aegis-updates cluster remove {node}"),
+        )
+        .help(
+            format!(
+                "then, on {node}, stop the daemon, clear its node.data_dir and use a new join token"
+            ),
+            "aegis-updates cluster join --join-token-file FILE",
+        )
+}
+
+pub fn database_down(node: &NodeName, why: &str) -> Wait {
+    let detail = format!("the database on {node} is unhealthy: {why}");
+    Wait::needs_person("database_down", node, detail)
+        .help(format!("on {node}, to diagnose it"), "aegis-updates doctor")
+}
+
+pub fn drifted(node: &NodeName, what: &str) -> Wait {
+    let detail = format!("{node} was changed outside aegis-updates: {what}");
+    Wait::needs_person("drifted", node, detail).help(
+        "if the change was intended",
+        format!("aegis-updates node accept {node}"),
+    )
+}
+
+/// In the host's own words, which say what helps.
+pub fn host_trouble(node: &NodeName, what: &str) -> Wait {
+    Wait::needs_person("host_trouble", node, format!("{node}: {what}"))
+}
+
+pub fn out_of_balancer(node: &NodeName) -> Wait {
+    let detail = format!("{node} is healthy but out of rotation");
+    Wait::passing("out_of_balancer", node, detail)
+        .then("its daemon returns it to rotation automatically")
+}
+
+/// `versions`: which nodes run which. `on_purpose`: as their scopes do.
+pub fn mixed(versions: &str, on_purpose: bool) -> Wait {
+    let (kind, detail) = match on_purpose {
+        true => (
+            WaitKind::Offer,
+            format!("versions differ by scope: {versions}"),
+        ),
+        false => {
+            let detail = format!("nodes are running different versions: {versions}");
+            (WaitKind::NeedsPerson, detail)
+        }
+    };
+    Wait::new(kind, "mixed", None, detail)
+}
+
+/// `against`: what keeps it from being rolled by itself in that window.
+pub fn released(version: &Version, window: Option<&Window>, against: &[Reason]) -> Wait {
+    let detail = format!("release {version} is available");
+    let wait = Wait::new(WaitKind::Offer, "released", None, detail);
+    let reasons: Vec<String> = against.iter().map(ToString::to_string).collect();
+    let wait = match window {
+        Some(_) if !against.is_empty() => wait.then(format!(
+            "it will not be rolled automatically: {}",
+            reasons.join("; ")
+        )),
+        Some(window) => wait.then(format!("it will be rolled automatically: {window} (UTC)")),
+        None => wait,
+    };
+    wait.help("to roll it", format!("aegis-updates roll {version}"))
+}
+
+/// `nodes` run it all the same. `window`: in which it is taken back by itself.
+pub fn revoked(
+    quarantine: &Quarantine,
+    nodes: &[&NodeName],
+    leaving: &[(NodeName, When<'_>)],
+) -> Wait {
+    let names: Vec<&str> = nodes.iter().map(|node| node.as_str()).collect();
+    let run = if names.len() == 1 { "is" } else { "are" };
+    let (names, version) = (few(&names), &quarantine.version);
+    let detail = format!("{names} {run} running {version}, which is blocked: {quarantine}");
+    let wait = Wait::new(WaitKind::NeedsPerson, "revoked", None, detail);
+    let Some((_, first)) = leaving.first() else {
+        return wait;
+    };
+    let along = leaving.iter().filter(|(_, when)| when == first);
+    let along: Vec<&str> = along.map(|(node, _)| node.as_str()).collect();
+    let when = match first {
+        When::AtOnce => "as soon as every node is healthy".to_owned(),
+        When::Within(window) => format!("{window} (UTC)"),
+    };
+    wait.then(format!(
+        "it will be rolled back automatically on {}: {when}",
+        few(&along)
+    ))
+}
+
+pub fn disputed(Dispute { version, builder }: &Dispute) -> Wait {
+    let detail =
+        format!("release {version} is blocked: {builder} built a different binary from its source");
+    Wait::new(WaitKind::NeedsPerson, "builders_disagree", None, detail).help(
+        "after you notify the release's signer",
+        format!("aegis-updates release quarantine {version} --reason TEXT"),
+    )
+}
+
+pub const REPLACING_CA: &str = "replacing_ca";
+
+/// `behind`: members that have not done their part, or are not heard.
+pub fn replacing_ca(phase: Phase, behind: &[&NodeName]) -> Wait {
+    let (each, then) = match phase {
+        Phase::Trust => ("trusts the new CA", "next, the members switch certificates"),
+        Phase::Show => (
+            "presents a certificate from the new CA",
+            "next, the members stop trusting the old CA",
+        ),
+        Phase::Drop => (
+            "has dropped the old CA",
+            "the old CA's key then grants no access",
+        ),
+    };
+    let names: Vec<&str> = behind.iter().map(|node| node.as_str()).collect();
+    let detail = match names.is_empty() {
+        true => format!("the CA is being rotated; every member {each}"),
+        false => {
+            let names = few(&names);
+            format!("the CA is being rotated; not every member {each} yet: {names}")
+        }
+    };
+    let wait = Wait::new(WaitKind::Passing, REPLACING_CA, None, detail).then(then);
+    match behind.first() {
+        None => wait,
+        Some(node) => wait
+            .help(
+                format!("on {node}, to find the cause"),
+                "journalctl -u aegis-updates",
+            )
+            .help(
+                "if a member is permanently lost",
+                "aegis-updates cluster remove NODE",
+            ),
+    }
+}
+
+pub fn held(detail: &str) -> Wait {
+    let wait = Wait::new(WaitKind::Offer, "held", None, detail);
+    let end = "aegis-updates cluster release-hold";
+    wait.help("to release your own hold", end).help(
+        "to release another operator's hold",
+        format!("{end} --of NAME"),
+    )
+}
+
+pub fn replacement(
+    Replacement {
+        old, new, epoch, ..
+    }: &Replacement,
+) -> Wait {
+    let detail = format!("administrator {old} will be replaced by {new} at identity epoch {epoch}");
+    Wait::new(WaitKind::Offer, "admin_replacement", None, detail)
+        .help("to show the current epoch", "aegis-updates epoch show")
+}
+
+pub fn watched(nodes: &[&str]) -> Wait {
+    let detail = format!("observe-only (adopted but not armed): {}", few(nodes));
+    Wait::new(WaitKind::Offer, "watched", None, detail).help(
+        "to allow plans to update them",
+        format!("aegis-updates node arm {}", nodes.join(" ")),
+    )
+}
+
+/// What a plan is for, as in `the roll to 1.2.0`.
+pub fn purpose(plan: &Plan) -> String {
+    match plan.kind {
+        Kind::Update => format!("the roll to {}", to(plan)),
+        Kind::Restart => "the restart".to_owned(),
+        Kind::Drain => "the drain".to_owned(),
+        Kind::Rollback => format!("the rollback to {}", to(plan)),
+    }
+}
+
+/// To what a node goes back that fails: a version, or only its settings.
+pub fn before(plan: &Plan) -> String {
+    match plan.kind {
+        Kind::Restart => "the previous settings".to_owned(),
+        Kind::Update | Kind::Drain | Kind::Rollback => from(plan),
+    }
+}
+
+/// The version to which a plan leads; several nodes may go back to several.
+pub fn to(plan: &Plan) -> String {
+    if let Some(release) = &plan.release {
+        return release.version.to_string();
+    }
+    let targets = plan.nodes.values().filter_map(|node| node.target.as_ref());
+    let versions: BTreeSet<&str> = targets.map(|target| target.version.as_str()).collect();
+    versions.into_iter().collect::<Vec<_>>().join(" and ")
+}
+
+/// The versions from which the plan took its nodes, as far as they have said.
+pub fn from(plan: &Plan) -> String {
+    let release = plan.release.as_ref().map(|release| release.sha256);
+    let targets = plan.nodes.values();
+    let targets = targets.filter_map(|node| node.rollback_target.as_ref());
+    // A node that had the release already came from nowhere.
+    let targets = targets.filter(|target| Some(target.digest) != release);
+    let versions: BTreeSet<&str> = targets.map(|target| target.version.as_str()).collect();
+    match versions.is_empty() {
+        true => "?".to_owned(),
+        false => versions.into_iter().collect::<Vec<_>>().join(" and "),
+    }
+}

@@ -1,0 +1,226 @@
+//! The group on this stage: it commits at once, while it has a quorum. Who leads decides what comes next.
+
+use super::host::Host;
+use super::{AWAY_MS, Stage, Wrong};
+use crate::access::principal::Principal;
+use crate::base::duration::Millis;
+use crate::base::ids::MemberId;
+use crate::base::limits::HEALTH_AGE_MAX;
+use crate::decision::decide::decide;
+use crate::decision::permit;
+use crate::fleet::intent::Permit;
+use crate::fleet::observation::Observation;
+use crate::fleet::view::{self, ClusterView, Heard, Sample, Voter};
+use crate::host_machine::Input;
+use crate::state_machine::apply::{apply, apply_first_of_term};
+use crate::state_machine::commands::{AcceptPermit, Command, OpenTerm, Tick};
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::state::Reply;
+use crate::state_machine::submission::{Position, Submission};
+
+/// More than a leader ever proposes in one lap.
+const DECISIONS_MAX: usize = 100;
+const TICK_MS: u64 = 1_000;
+
+pub enum Letter {
+    Report(Observation),
+    Permit(Permit),
+}
+
+impl Stage {
+    /// In the leader's own name.
+    pub fn submit(&mut self, command: Command) -> Result<Reply, Refusal> {
+        self.append(self.leader, command)
+    }
+
+    fn append(&mut self, member: MemberId, command: Command) -> Result<Reply, Refusal> {
+        let elapsed_ms = self.now_ms - self.appended_ms;
+        self.appended_ms = self.now_ms;
+        let submission = Submission {
+            elapsed_ms,
+            run_ms: None,
+            wall_ms: self.state.head.clock.wall_ms + elapsed_ms,
+            actor: Principal::Member { member },
+            reason: None,
+            request: None,
+            command,
+        };
+        let position = self.position();
+        apply(&mut self.state, position, &submission).result
+    }
+
+    fn position(&self) -> Position {
+        Position {
+            index: self.state.head.applied + 1,
+            term: self.state.head.term.number,
+            leader: self.leader,
+        }
+    }
+
+    pub fn lead(&mut self) {
+        if self.now_ms - self.ticked_ms >= TICK_MS {
+            self.ticked_ms = self.now_ms;
+            // What it refuses is said by the plan itself.
+            let _ = self.submit(Command::Tick(Tick::after(0)));
+        }
+        self.deliver();
+        for _ in 0..DECISIONS_MAX {
+            let decision = decide(&self.state, &self.view());
+            if let Some(target) = decision.handoff {
+                self.open_term(target, 0);
+                continue;
+            }
+            let Some(command) = decision.proposal else {
+                break;
+            };
+            if self.submit(command).is_err() {
+                break;
+            }
+        }
+    }
+
+    fn open_term(&mut self, leader: MemberId, idle_ms: u64) {
+        self.leader = leader;
+        let position = self.position();
+        let next = Position {
+            term: position.term + 1,
+            ..position
+        };
+        apply_first_of_term(&mut self.state, next);
+        let idle_ms = Some(idle_ms);
+        let _ = self.submit(Command::OpenTerm(OpenTerm { idle_ms }));
+    }
+
+    pub fn deliver(&mut self) {
+        if self.no_quorum_until_ms.is_some() {
+            // Hosts say again what got lost.
+            return self.letters.clear();
+        }
+        while let Some((from, letter)) = self.letters.pop_front() {
+            let Some(member) = self.hosts.get(&from).map(|host| host.member) else {
+                continue;
+            };
+            match letter {
+                Letter::Report(report) => {
+                    let sequence = report.sequence;
+                    if self.append(member, Command::Observe(report)).is_err() {
+                        self.tell(&from, Input::ReportRefused { sequence });
+                    }
+                }
+                Letter::Permit(permit) => {
+                    let may = permit::may(&self.state, &self.view(), &from, &permit);
+                    let node = from.clone();
+                    let asked = permit.clone();
+                    let accept = AcceptPermit { node, permit };
+                    let may = may
+                        .map_err(|refusal| format!("{refusal:?}"))
+                        .and_then(|()| {
+                            let accepted = self.append(member, Command::AcceptPermit(accept));
+                            accepted.map_err(|refusal| refusal.to_string())
+                        });
+                    if let Err(reason) = may {
+                        let permit = asked;
+                        self.tell(&from, Input::PermitRefused { permit, reason });
+                    }
+                }
+            }
+        }
+    }
+
+    /// A majority comes back, or the leader that was lost is replaced.
+    pub fn look_at_quorum(&mut self) {
+        let Some(until_ms) = self.no_quorum_until_ms else {
+            return;
+        };
+        if self.now_ms >= until_ms {
+            self.no_quorum_until_ms = None;
+            let silent_ms = self.now_ms - self.appended_ms;
+            let there = |host: &&Host| !host.is_silent(self.now_ms);
+            let voters = &self.state.head.membership.voters;
+            let mut there = self.hosts.values().filter(there).map(|host| host.member);
+            let next = there.find(|member| voters.contains(member));
+            self.open_term(next.unwrap_or(self.leader), silent_ms);
+        }
+    }
+
+    /// What was told to go wrong with the members does, once, while a node restarts.
+    pub fn lose_members(&mut self) {
+        let until_ms = match self.wrong {
+            Wrong::LeaderLost => self.now_ms + 500,
+            Wrong::QuorumLost => self.now_ms + 60_000,
+            _ => return,
+        };
+        if std::mem::replace(&mut self.went_wrong, true) {
+            return;
+        }
+        self.no_quorum_until_ms = Some(until_ms);
+        let (leader, now_ms) = (self.leader, self.now_ms);
+        let mut hosts = self.hosts.values_mut();
+        if self.wrong == Wrong::LeaderLost
+            && let Some(host) = hosts.find(|host| host.member == leader)
+        {
+            host.away_until_ms = now_ms + AWAY_MS;
+        }
+    }
+
+    fn view(&self) -> ClusterView {
+        let hosts = self.hosts.iter();
+        let voters = self.state.head.membership.voters.iter();
+        let voter = |member: &MemberId| {
+            let mut hosts = self.hosts.values();
+            let host = hosts.find(|host| host.member == *member);
+            let caught_up = host.is_some_and(|host| !host.is_silent(self.now_ms));
+            (*member, Voter { caught_up })
+        };
+        ClusterView {
+            me: Some(self.leader),
+            leads: self.state.head.term.opened,
+            term: self.state.head.term.number,
+            quorum_ack_age: Some(Millis(0)),
+            membership_changing: false,
+            voters: voters.map(voter).collect(),
+            hosts: hosts
+                .map(|(name, host)| (name.clone(), self.seen(host)))
+                .collect(),
+        }
+    }
+
+    fn seen(&self, host: &Host) -> view::Host {
+        let heard_ms = host.silent_since_ms.map(|since_ms| self.now_ms - since_ms);
+        if let Some(silent_ms) = heard_ms.filter(|_| host.is_silent(self.now_ms)) {
+            let age = Millis(silent_ms);
+            return view::Host {
+                heard: Heard::Silent { age },
+                silent_for: age,
+                probed: (age > HEALTH_AGE_MAX).then_some(host.runs.is_some()),
+                ..view::Host::default()
+            };
+        }
+        let database = self.database(host);
+        let ledger = &host.machine.ledger;
+        let sample = Sample {
+            healthy: database.healthy,
+            version: database.version,
+            digest: database.digest,
+            ready: host.ready,
+            drained: database.drained,
+            safe_to_stop: Ok(()),
+            disk_free_bytes: u64::MAX,
+            generation: ledger.newest,
+            step: ledger.step(),
+            remarks: Default::default(),
+        };
+        let age = Millis(0);
+        let unhealthy_for = host
+            .unhealthy_since_ms
+            .map(|since| Millis(self.now_ms - since));
+        view::Host {
+            heard: Heard::Lately {
+                age,
+                sample: sample.into(),
+            },
+            unhealthy_for,
+            ..view::Host::default()
+        }
+    }
+}

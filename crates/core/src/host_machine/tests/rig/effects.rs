@@ -1,0 +1,76 @@
+//! What each effect does to the model host.
+
+use super::Rig;
+use crate::host_machine::{
+    DataEffect, DataOutcome, Effect, Failure, FailureKind, Gave, Protection,
+};
+
+impl Rig {
+    pub(super) fn effect(&mut self, act: Effect) -> Result<Gave, Failure> {
+        match act {
+            Effect::Drain { .. } => {
+                assert!(!self.ready, "readiness is off before the drain");
+                self.drained = true;
+            }
+            Effect::Undrain => self.drained = false,
+            Effect::Prepare { digest, .. } => {
+                self.beside = Some(digest);
+                self.verified = true;
+            }
+            Effect::RemovePrepared => self.beside = None,
+            Effect::Swap {
+                digest,
+                not_after_ms,
+                ..
+            } => {
+                if not_after_ms.is_some_and(|end| self.now.ms > end) {
+                    return Err(Failure::new(FailureKind::Lapsed, "too late"));
+                }
+                if self.installed != digest {
+                    assert_eq!(self.beside, Some(digest), "what is renamed was prepared");
+                    let leased = not_after_ms.is_some();
+                    assert!(self.verified || !leased, "it is read while the lease runs");
+                }
+                self.installed = digest;
+                self.beside = None;
+            }
+            Effect::Stop { stays_down, .. } => {
+                self.stays_down = stays_down;
+                self.running = None;
+                self.drained = false;
+            }
+            Effect::Start {
+                digest, copy, with, ..
+            } => {
+                self.with = Some(with);
+                assert_eq!(copy.is_some(), std::mem::take(&mut self.stays_down));
+                self.data_of.extend(copy.map(|copy| copy.of));
+                if self.running.is_none() {
+                    self.pid += 1;
+                    self.starts += 1;
+                    self.running = Some(self.installed);
+                }
+                assert_eq!(self.running, Some(digest), "it starts what it says");
+                let process = self.probe().process.expect("it runs");
+                return Ok(Gave::Started { process, digest });
+            }
+            Effect::AskPeers { .. } => return Ok(Gave::Peers(self.peers.clone())),
+            Effect::Data(DataEffect::Protect(_)) => {
+                let protection = Protection {
+                    compares: true,
+                    stays_down: false,
+                    holds_writes: true,
+                };
+                return Ok(Gave::Data(DataOutcome {
+                    protection,
+                    ..DataOutcome::default()
+                }));
+            }
+            Effect::Data(_) => {}
+            Effect::Stage { .. } | Effect::CheckBackup { .. } | Effect::Check { .. } => {}
+            Effect::WaitDrained { .. } | Effect::Flush { .. } => {}
+            Effect::BackUp { digest, .. } => self.backed_up = Some(digest),
+        }
+        Ok(Gave::Nothing)
+    }
+}

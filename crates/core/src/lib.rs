@@ -1,0 +1,28 @@
+//! The data model and the decisions of aegis-updates, as pure functions.
+//!
+//! Three functions drive an update:
+//!
+//! - `state_machine::apply` turns each Raft log entry into replicated state, on every member.
+//! - `decision::decide` reads that state on the leader, and returns the next command to propose.
+//! - `host_machine::advance` reads it on each host, and returns what to do on that machine.
+//!
+//! The remaining modules define the values that they work on. `dry_run` runs all three together to preview a plan.
+//!
+//! Nothing here reads a clock, draws random numbers, performs I/O or iterates over an unordered map, and this crate's
+//! `clippy.toml` enforces that. Members therefore reach the same state from the same log, a new leader needs no
+//! recovery code, and the simulation can replay any run from its seed.
+
+pub mod access;
+pub mod base;
+pub mod cache;
+pub mod decision;
+pub mod dry_run;
+pub mod fleet;
+pub mod host_machine;
+pub mod journal;
+pub mod plans;
+pub mod policy;
+pub mod releases;
+pub mod scopes;
+pub mod snapshots;
+pub mod state_machine;

@@ -1,0 +1,239 @@
+//! `apply`: the clock, the term, the request key, then dispatch. What a command does is in `commands`.
+
+use super::commands::access::replace_admin;
+use super::commands::{Apply, Class, Command, Who};
+use super::edges::move_plan;
+use super::quorum_loss::judge_gap;
+use super::refusal::Refusal;
+use super::requests::{self, Known};
+use super::settle::settle;
+use super::snapshots;
+use super::state::{Reply, State, Term};
+use super::submission::{Position, Submission};
+use crate::access::principal::Principal;
+use crate::base::ids::{MemberId, NodeName};
+use crate::base::limits::{REASON_LENGTH_MAX, RUN_STEP_MAX};
+use crate::journal::fact::Fact;
+use crate::journal::record::Record;
+use crate::plans::progress::WrongEdge;
+
+/// What applying one entry gave.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Outcome {
+    pub result: Result<Reply, Refusal>,
+    pub facts: Vec<Record>,
+}
+
+/// What a command works with besides the state.
+pub struct Context<'a> {
+    pub position: Position,
+    pub actor: &'a Principal,
+    pub reason: Option<&'a str>,
+    pub facts: Vec<Fact>,
+}
+
+/// Applies one submission: a reply or a refusal, and the facts it recorded. A refusal changes nothing
+/// but the clock, and what the silence before the entry tells.
+pub fn apply(state: &mut State, position: Position, submission: &Submission) -> Outcome {
+    let Submission {
+        elapsed_ms,
+        run_ms,
+        wall_ms,
+        actor,
+        reason,
+        request,
+        command,
+    } = submission;
+    // As the entry before left it: from there on a tick was due each second.
+    let awaited = state.waits_for_run();
+    state.head.clock.run_ms += (*elapsed_ms)
+        .min(run_ms.unwrap_or(RUN_STEP_MAX.0))
+        .min(RUN_STEP_MAX.0);
+    state.head.clock.wall_ms = state.head.clock.wall_ms.max(*wall_ms);
+    enter_term(state, position);
+    let mut context = Context {
+        position,
+        actor,
+        reason: reason.as_deref(),
+        facts: Vec::new(),
+    };
+    let mut kept = None;
+    if let Some(request) = request {
+        match requests::look_up(state, actor, request, command.class()) {
+            Known::Answered(result) => {
+                let facts = Vec::new();
+                return Outcome { result, facts };
+            }
+            Known::New { keep } => kept = keep.then_some(request),
+        }
+    }
+    let silence = match awaited && state.head.term.opened {
+        // The leader had applied nothing for that long when it made this entry, though ticks were due: it was frozen
+        // together with the others, and may lose its term before its next tick tells of it.
+        true => {
+            let what = state.stored_text().leader_stalled();
+            judge_gap(state, &mut context, *elapsed_ms, &what)
+        }
+        false => Ok(()),
+    };
+    let result = silence
+        .and_then(|()| check_token(state, actor))
+        .and_then(|()| admit(state, reason.as_deref(), command))
+        .and_then(|()| command.apply(state, &mut context));
+    let host = match command.who() {
+        Who::Host(node) => Some(node),
+        _ => None,
+    };
+    match &result {
+        Ok(_) => settle(state, &mut context, host),
+        Err(Refusal::Internal { detail }) => alarm(state, &mut context, detail),
+        Err(_) => {}
+    }
+    if let (Ok(reply), Some(request)) = (&result, kept) {
+        requests::keep(state, actor, request, reply);
+    }
+    let facts = record(state, context, host);
+    Outcome { result, facts }
+}
+
+/// The empty entry with which consensus opens a term.
+pub fn apply_first_of_term(state: &mut State, position: Position) {
+    enter_term(state, position);
+    state.head.applied = position.index;
+}
+
+/// A new configuration of the group.
+pub fn apply_membership(
+    state: &mut State,
+    position: Position,
+    voters: &[MemberId],
+    members: &[MemberId],
+    joint: bool,
+) -> Vec<Record> {
+    enter_term(state, position);
+    let actor = Principal::Member {
+        member: position.leader,
+    };
+    let mut context = Context {
+        position,
+        actor: &actor,
+        reason: None,
+        facts: Vec::new(),
+    };
+    if !joint && !state.head.membership.members.iter().eq(members) {
+        state.head.identity_epoch += 1;
+        replace_admin::settle(state, &mut context);
+    }
+    let membership = &mut state.head.membership;
+    membership.voters = voters.iter().copied().collect();
+    membership.members = members.iter().copied().collect();
+    membership.joint = joint;
+    if !joint {
+        context.facts.push(Fact::MembershipChanged {
+            voters: voters.to_vec(),
+            members: members.to_vec(),
+        });
+    }
+    record(state, context, None)
+}
+
+fn enter_term(state: &mut State, position: Position) {
+    state.head.applied = position.index;
+    if position.term > state.head.term.number {
+        state.head.term = Term {
+            number: position.term,
+            leader: Some(position.leader),
+            ..Term::default()
+        };
+    }
+}
+
+/// The member that let it in may not have applied the revocation yet. An administrator who is replaced would make herself
+/// a new token in that moment.
+fn check_token(state: &State, actor: &Principal) -> Result<(), Refusal> {
+    match actor {
+        Principal::Token { id, .. } if state.tokens.get(id).is_some_and(|token| token.revoked) => {
+            Err(Refusal::TokenRevoked { id: id.clone() })
+        }
+        _ => Ok(()),
+    }
+}
+
+fn admit(state: &State, reason: Option<&str>, command: &Command) -> Result<(), Refusal> {
+    if reason.is_some_and(|reason| reason.chars().count() > REASON_LENGTH_MAX) {
+        return Err(Refusal::ReasonTooLong {
+            limit: REASON_LENGTH_MAX,
+        });
+    }
+    if matches!(command, Command::OpenTerm(_)) {
+        return Ok(());
+    }
+    if !state.head.term.opened {
+        return Err(Refusal::TermNotOpen);
+    }
+    if state.head.cluster.is_none() && !matches!(command, Command::FormCluster(_)) {
+        return Err(Refusal::NotFormed);
+    }
+    let (asked, current) = (command.since(), state.head.version);
+    if asked > current {
+        return Err(Refusal::ClusterVersion { asked, current });
+    }
+    match command.class() {
+        Class::Record => snapshots::check_fence(state),
+        Class::Ordinary | Class::EmergencyStop => Ok(()),
+    }
+}
+
+/// An impossible state stops plans, never members.
+fn alarm(state: &mut State, context: &mut Context<'_>, detail: &str) {
+    context.facts.clear();
+    context.facts.push(Fact::Alarm {
+        detail: detail.to_owned(),
+    });
+    let text = state.stored_text();
+    for id in state.live_plan_ids() {
+        // One that is paused already stays so.
+        let _ = move_plan(state, context, id, |plan| {
+            plan.pause(false)?;
+            plan.detail = Some(text.alarm(detail));
+            Ok(())
+        });
+    }
+}
+
+fn record(state: &mut State, context: Context<'_>, host: Option<&NodeName>) -> Vec<Record> {
+    if context.facts.is_empty() {
+        return Vec::new();
+    }
+    let mut records = Vec::with_capacity(context.facts.len());
+    let actor = state.name_at(context.actor, host);
+    for (ordinal, fact) in (0u32..).zip(context.facts) {
+        let mut record = Record {
+            index: context.position.index,
+            ordinal,
+            term: context.position.term,
+            run_ms: state.head.clock.run_ms,
+            wall_ms: state.head.clock.wall_ms,
+            actor: actor.clone(),
+            reason: context.reason.map(str::to_owned),
+            fact,
+            chain: state.head.journal.chain,
+            stored_fact: None,
+        };
+        record.chain = record.link(&state.head.journal.chain);
+        state.head.journal.chain = record.chain;
+        state.head.journal.count += 1;
+        state.head.journal.last_index = record.index;
+        records.push(record);
+    }
+    records
+}
+
+impl From<WrongEdge> for Refusal {
+    /// A handler that reaches an impossible edge has judged wrongly before.
+    fn from(edge: WrongEdge) -> Self {
+        Self::Internal {
+            detail: format!("node is {}, event {}", edge.from, edge.event),
+        }
+    }
+}

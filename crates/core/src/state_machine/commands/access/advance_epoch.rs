@@ -1,0 +1,31 @@
+//! Somebody ends the epoch of who is who: what was begun in it, and has not ended, does not count.
+
+use serde::{Deserialize, Serialize};
+
+use crate::journal::fact::Fact;
+use crate::state_machine::apply::Context;
+use crate::state_machine::commands::{Apply, Who};
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::state::{Reply, State};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AdvanceEpoch {
+    /// The one that is to end: said twice, it ends once.
+    pub from: u64,
+}
+
+impl Apply for AdvanceEpoch {
+    fn who(&self) -> Who<'_> {
+        Who::Client
+    }
+
+    fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        if state.head.identity_epoch != self.from {
+            return Ok(Reply::Unchanged);
+        }
+        state.head.identity_epoch += 1;
+        let epoch = state.head.identity_epoch;
+        context.facts.push(Fact::EpochAdvanced { epoch });
+        Ok(Reply::Done)
+    }
+}

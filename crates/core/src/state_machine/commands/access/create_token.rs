@@ -1,0 +1,120 @@
+//! A new token. Only its hash comes here.
+
+use serde::{Deserialize, Serialize};
+
+use crate::access::principal::{Principal, Role};
+use crate::access::token::{Act, Permission, Token};
+use crate::base::base64::Base64;
+use crate::base::digest::Digest;
+use crate::base::limits::{OBJECTION_MAX, TOKENS_MAX};
+use crate::journal::fact::Fact;
+use crate::state_machine::apply::Context;
+use crate::state_machine::commands::{Apply, Class, Who};
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::state::{Reply, State};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CreateToken {
+    pub id: String,
+    pub hash: Digest,
+    pub grants: Permission,
+    pub ttl_ms: u64,
+    /// The public half of its holder's key, with which approvals are signed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key: Option<Base64>,
+}
+
+impl Apply for CreateToken {
+    fn who(&self) -> Who<'_> {
+        Who::Client
+    }
+
+    fn class(&self) -> Class {
+        Class::Record
+    }
+
+    fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        let Self {
+            id,
+            hash,
+            grants,
+            ttl_ms,
+            key,
+        } = self;
+        let now = state.head.clock.wall_ms;
+        // A person whose token ended gets another of that name.
+        let known = state.tokens.get(id);
+        if known.is_some_and(|known| known.is_valid_at(now)) {
+            return Err(Refusal::TokenExists { id: id.clone() });
+        }
+        known.map_or(Ok(()), |known| check_taken_over(state, context, known))?;
+        let dead = room(state, now)?;
+        for id in dead {
+            state.tokens.remove(&id);
+        }
+        let expires_wall_ms = now.saturating_add(*ttl_ms);
+        state.tokens.insert(Token {
+            id: id.clone(),
+            hash: *hash,
+            grants: *grants,
+            expires_wall_ms,
+            revoked: false,
+            made: Some(Act {
+                by: state.name_of(context.actor),
+                wall_ms: now,
+            }),
+            ended: None,
+            key: key.clone(),
+        });
+        state.head.identity_epoch += u64::from(*grants == Permission::Role(Role::Admin));
+        let grants = match grants {
+            Permission::Role(role) => role.to_string(),
+            Permission::Join => "join".to_owned(),
+        };
+        context.facts.push(Fact::TokenCreated {
+            id: id.clone(),
+            grants,
+            key: key.clone(),
+        });
+        Ok(Reply::Token { id: id.clone() })
+    }
+}
+
+/// An administrator who is about to be replaced would else put tokens of her own in the place of her successor's and of
+/// those who sign, and nothing would be left to undo that with.
+pub fn check_taken_over(
+    state: &State,
+    context: &Context<'_>,
+    token: &Token,
+) -> Result<(), Refusal> {
+    let now = state.head.clock.wall_ms;
+    let has_a_say = token.key.is_some() || token.grants == Permission::Role(Role::Admin);
+    let is_over = |ended: &Act| ended.wall_ms.saturating_add(OBJECTION_MAX.0) <= now;
+    // Revoked by nobody: the approvers replaced its holder.
+    let is_gone =
+        token.expires_wall_ms <= now || (token.revoked && token.ended.as_ref().is_none_or(is_over));
+    match context.actor {
+        Principal::Token { id, .. } if *id != token.id && has_a_say && !is_gone => {
+            let id = token.id.clone();
+            Err(Refusal::TokenOfAnother { id })
+        }
+        _ => Ok(()),
+    }
+}
+
+/// The tokens that go for another to come: join tokens that nobody can use any more, and when that is not enough
+/// every revoked or expired one, which are listed until then.
+fn room(state: &State, now: u64) -> Result<Vec<String>, Refusal> {
+    let dead = |which: fn(&Token) -> bool| -> Vec<String> {
+        let found = state.tokens.values();
+        let found = found.filter(|token| which(token) && !token.is_valid_at(now));
+        found.map(|token| token.id.clone()).collect()
+    };
+    let enough = |dead: &Vec<String>| state.tokens.len() - dead.len() < TOKENS_MAX;
+    let kinds: [fn(&Token) -> bool; 2] = [|token| token.grants == Permission::Join, |_| true];
+    kinds
+        .into_iter()
+        .map(dead)
+        .find(enough)
+        .ok_or(Refusal::TooManyTokens { limit: TOKENS_MAX })
+}

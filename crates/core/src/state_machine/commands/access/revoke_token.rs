@@ -1,0 +1,46 @@
+//! From here on the token opens nothing.
+
+use serde::{Deserialize, Serialize};
+
+use crate::access::principal::Role;
+use crate::access::token::{Act, Permission};
+use crate::journal::fact::Fact;
+use crate::state_machine::apply::Context;
+use crate::state_machine::commands;
+use crate::state_machine::commands::{Apply, Who};
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::state::{Reply, State};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RevokeToken {
+    pub id: String,
+}
+
+impl Apply for RevokeToken {
+    fn who(&self) -> Who<'_> {
+        Who::Client
+    }
+
+    fn class(&self) -> commands::Class {
+        commands::Class::EmergencyStop
+    }
+
+    fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        let id = &self.id;
+        let ended = Act {
+            by: state.name_of(context.actor),
+            wall_ms: state.head.clock.wall_ms,
+        };
+        let Some(token) = state.tokens.get_mut(id) else {
+            return Err(Refusal::UnknownToken { id: id.clone() });
+        };
+        if token.revoked {
+            return Ok(Reply::Unchanged);
+        }
+        (token.revoked, token.ended) = (true, Some(ended));
+        let was_admin = token.grants == Permission::Role(Role::Admin);
+        state.head.identity_epoch += u64::from(was_admin);
+        context.facts.push(Fact::TokenRevoked { id: id.clone() });
+        Ok(Reply::Done)
+    }
+}

@@ -1,0 +1,51 @@
+//! A token gets a new secret and a new end. Its id, role and key stay, and with them its place in scopes and its approvals.
+
+use serde::{Deserialize, Serialize};
+
+use super::create_token::check_taken_over;
+use crate::access::token::{Act, Permission};
+use crate::base::digest::Digest;
+use crate::journal::fact::Fact;
+use crate::state_machine::apply::Context;
+use crate::state_machine::commands::{Apply, Class, Who};
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::state::{Reply, State};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RotateToken {
+    pub id: String,
+    pub hash: Digest,
+    pub ttl_ms: u64,
+}
+
+impl Apply for RotateToken {
+    fn who(&self) -> Who<'_> {
+        Who::Client
+    }
+
+    fn class(&self) -> Class {
+        Class::Record
+    }
+
+    fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        let id = self.id.clone();
+        let (by, wall_ms) = (state.name_of(context.actor), state.head.clock.wall_ms);
+        let Some(token) = state.tokens.get(&id) else {
+            return Err(Refusal::UnknownToken { id });
+        };
+        if token.revoked || token.grants == Permission::Join {
+            return Err(Refusal::NotRotated { id });
+        }
+        check_taken_over(state, context, token)?;
+        let mut token = token.clone();
+        (token.hash, token.expires_wall_ms) = (self.hash, wall_ms.saturating_add(self.ttl_ms));
+        // Whoever saw the secret could pass for its holder, which counts when an administrator is replaced. The holder's
+        // own rotation does not hide who made it.
+        if by != format!("token {id}") {
+            token.made = Some(Act { by, wall_ms });
+        }
+        state.tokens.insert(token);
+        context.facts.push(Fact::TokenRotated { id: id.clone() });
+        Ok(Reply::Token { id })
+    }
+}

@@ -1,0 +1,82 @@
+//! An administrator changes what all members must agree on.
+
+use serde::{Deserialize, Serialize};
+
+use crate::journal::fact::Fact;
+use crate::plans::origins::Origins;
+use crate::plans::source;
+use crate::state_machine::apply::Context;
+use crate::state_machine::approvals;
+use crate::state_machine::commands::{Apply, Class, Settings, Who};
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::state::{Reply, State};
+
+/// What is absent stays as it is.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChangeSettings {
+    pub url_allow: Option<Vec<String>>,
+    /// An empty text: no longer any.
+    pub release_source: Option<String>,
+    /// An even number counts as the odd one below.
+    pub voters_max: Option<usize>,
+    pub approvals: Option<usize>,
+    pub snapshot_every: Option<u64>,
+}
+
+impl Apply for ChangeSettings {
+    fn who(&self) -> Who<'_> {
+        Who::Client
+    }
+
+    fn class(&self) -> Class {
+        Class::Record
+    }
+
+    fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        let Self {
+            url_allow,
+            release_source,
+            voters_max,
+            approvals,
+            snapshot_every,
+        } = self;
+        let found = approvals::approvers(state);
+        if let Some(needed) = approvals.filter(|needed| *needed > found) {
+            return Err(Refusal::TooFewApprovers { needed, found });
+        }
+        let cluster = state.head.cluster.as_mut().ok_or(Refusal::NotFormed)?;
+        let known = &cluster.settings;
+        let changed = Settings {
+            url_allow: url_allow.clone().unwrap_or_else(|| known.url_allow.clone()),
+            release_source: match release_source {
+                Some(source) => Some(source.clone()).filter(|source| !source.is_empty()),
+                None => known.release_source.clone(),
+            },
+            quorum_loss_grace_ms: known.quorum_loss_grace_ms,
+            voters_max: voters_max.unwrap_or(known.voters_max),
+            approvals: approvals.unwrap_or(known.approvals),
+            snapshot_every: snapshot_every.unwrap_or(known.snapshot_every),
+        };
+        let judged = Origins::parse(&changed.url_allow).and_then(|origins| {
+            let source = changed.release_source.as_ref();
+            source.map_or(Ok(()), |source| source::check(source, &origins))
+        });
+        judged.map_err(|refused| Refusal::UrlNotAllowed {
+            url: refused.url,
+            why: refused.why,
+            allowed: known.url_allow.clone(),
+        })?;
+        if changed == *known {
+            return Ok(Reply::Unchanged);
+        }
+        cluster.settings = changed.clone();
+        context.facts.push(Fact::SettingsChanged {
+            url_allow: changed.url_allow,
+            release_source: changed.release_source,
+            voters_max: changed.voters_max,
+            approvals: changed.approvals,
+            snapshot_every: changed.snapshot_every,
+        });
+        Ok(Reply::Done)
+    }
+}

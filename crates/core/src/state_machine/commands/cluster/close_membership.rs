@@ -1,0 +1,61 @@
+//! Ends what `OpenMembership` announced. What Raft committed is in its own entries.
+
+use serde::{Deserialize, Serialize};
+
+use crate::journal::fact::Fact;
+use crate::state_machine::apply::Context;
+use crate::state_machine::commands::{Apply, Change, Who};
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::state::{Reply, State};
+
+/// A removed node leaves the state here, and its slot with it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CloseMembership {
+    pub done: bool,
+}
+
+impl Apply for CloseMembership {
+    fn who(&self) -> Who<'_> {
+        Who::Client
+    }
+
+    fn is_carried(&self) -> bool {
+        false
+    }
+
+    fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        let done = self.done;
+        let Some(change) = state.head.membership.opened.take() else {
+            return Err(Refusal::MembershipNotOpen);
+        };
+        context.facts.push(Fact::MembershipClosed { done });
+        if done {
+            remember_demotion(state, &change);
+        }
+        if let (Change::Remove { node, .. }, true) = (&change, done) {
+            if state.nodes.remove(node).is_some() {
+                context.facts.push(Fact::NodeRemoved { node: node.clone() });
+            }
+            if let Some(id) = state.live_plan_of(node).map(|plan| plan.id) {
+                state.plan_mut(id)?.nodes.remove(node);
+            }
+        }
+        Ok(Reply::Done)
+    }
+}
+
+/// What an operator made a learner is not promoted by itself.
+fn remember_demotion(state: &mut State, change: &Change) {
+    let (Change::Promote { node } | Change::Demote { node } | Change::Remove { node, .. }) = change
+    else {
+        return;
+    };
+    let Some(member) = state.nodes.get(node).map(|node| node.member) else {
+        return;
+    };
+    let demoted = &mut state.head.membership.demoted;
+    match change {
+        Change::Demote { .. } => demoted.insert(member),
+        _ => demoted.remove(&member),
+    };
+}

@@ -1,0 +1,34 @@
+//! The nodes of a scope are again like all others.
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::ids::NodeName;
+use crate::journal::fact::Fact;
+use crate::state_machine::apply::Context;
+use crate::state_machine::commands::{Apply, Class, Who};
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::state::{Reply, State};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DropScope {
+    pub name: NodeName,
+}
+
+impl Apply for DropScope {
+    fn who(&self) -> Who<'_> {
+        Who::Client
+    }
+
+    fn class(&self) -> Class {
+        Class::Record
+    }
+
+    fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        let scope = self.name.clone();
+        if state.scopes.remove(&scope).is_none() {
+            return Err(Refusal::UnknownScope { scope });
+        }
+        context.facts.push(Fact::ScopeDropped { scope });
+        Ok(Reply::Done)
+    }
+}

@@ -1,0 +1,58 @@
+//! Leadership could not be handed over.
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::ids::MemberId;
+use crate::base::limits::HANDOFF_TRIES_MAX;
+use crate::journal::fact::Fact;
+use crate::plans::plan::{Plan, Status};
+use crate::plans::strategy::OnHandoffFailure;
+use crate::state_machine::apply::Context;
+use crate::state_machine::commands::{Apply, Who};
+use crate::state_machine::edges::move_plan;
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::state::{Reply, State};
+
+/// The leader says that it could not hand leadership over. After three tries, or where nobody could take it, plans whose
+/// strategy says so are paused, and the others update the leader's node without a handoff.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FailHandoff {
+    /// `None`: nobody could take it.
+    pub target: Option<MemberId>,
+    pub reason: String,
+}
+
+impl Apply for FailHandoff {
+    fn who(&self) -> Who<'_> {
+        Who::Leader
+    }
+
+    fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        let Self { target, reason } = self;
+        let term = &mut state.head.term;
+        term.handoff_tries += 1;
+        term.handoff_failed = target.is_none() || term.handoff_tries >= HANDOFF_TRIES_MAX;
+        context.facts.push(Fact::HandoffFailed {
+            target: *target,
+            reason: reason.clone(),
+            tries: term.handoff_tries,
+        });
+        if term.handoff_failed {
+            let pauses = |plan: &&Plan| {
+                plan.status == Status::InProgress
+                    && plan.strategy.on_handoff_failure == OnHandoffFailure::Pause
+            };
+            let text = state.stored_text();
+            let pausing = state.live_plans().filter(pauses).map(|plan| plan.id);
+            for id in pausing.collect::<Vec<_>>() {
+                move_plan(state, context, id, |plan| {
+                    let quorum_lost = false;
+                    plan.pause(quorum_lost)?;
+                    plan.detail = Some(text.handoff_failed());
+                    Ok(())
+                })?;
+            }
+        }
+        Ok(Reply::Done)
+    }
+}

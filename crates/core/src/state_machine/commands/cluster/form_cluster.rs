@@ -1,0 +1,145 @@
+//! The first entry of a new cluster: its id, its settings, its first node and administrator.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::access::principal::Role;
+use crate::access::token::{Permission, Token};
+use crate::base::digest::Digest;
+use crate::base::ids::{MemberId, NodeName};
+use crate::base::limits::{QUORUM_LOSS_GRACE, SNAPSHOT_EVERY, TOKEN_TTL, VOTERS_MAX};
+use crate::base::version;
+use crate::journal::fact::Fact;
+use crate::state_machine::apply::Context;
+use crate::state_machine::commands::{Apply, Who};
+use crate::state_machine::new_node::{Newcomer, insert_node};
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::state::{Cluster, Reply, State};
+
+/// The first node of a new cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FormCluster {
+    pub cluster: String,
+    pub node: NodeName,
+    pub member: MemberId,
+    pub address: String,
+    pub api: String,
+    pub peer: String,
+    pub zone: Option<String>,
+    /// SHA-256 of its member's public key: nobody else's is taken for it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key: Option<Digest>,
+    /// It was adopted: see [`crate::machine::commands::ArmNode`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub watched: bool,
+    pub settings: Settings,
+    /// The first administrator's token.
+    pub token: Option<(String, Digest)>,
+    /// The cluster version to start at. The default is the first.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<version::Cluster>,
+}
+
+impl Apply for FormCluster {
+    fn who(&self) -> Who<'_> {
+        Who::Client
+    }
+
+    fn is_carried(&self) -> bool {
+        false
+    }
+
+    fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        if state.head.cluster.is_some() {
+            return Err(Refusal::AlreadyFormed);
+        }
+        let Self {
+            cluster,
+            node,
+            member,
+            address,
+            api,
+            peer,
+            zone,
+            key,
+            watched,
+            settings,
+            token,
+            version,
+        } = self;
+        state.head.version = version.unwrap_or_default();
+        state.head.cluster = Some(Cluster {
+            id: cluster.clone(),
+            incarnation: 1,
+            settings: settings.clone(),
+        });
+        state.head.next_member = member.0.saturating_add(1);
+        let newcomer = Newcomer {
+            address,
+            api,
+            peer,
+            zone,
+            key: *key,
+            watched: *watched,
+        };
+        insert_node(state, node, *member, &newcomer);
+        if let Some((id, hash)) = token {
+            let expires_wall_ms = state.head.clock.wall_ms.saturating_add(TOKEN_TTL.0);
+            let grants = Permission::Role(Role::Admin);
+            state.tokens.insert(Token {
+                id: id.clone(),
+                hash: *hash,
+                grants,
+                expires_wall_ms,
+                revoked: false,
+                made: None,
+                ended: None,
+                key: None,
+            });
+        }
+        context.facts.push(Fact::ClusterFormed {
+            cluster: cluster.clone(),
+            node: node.clone(),
+            member: *member,
+        });
+        Ok(Reply::Joined {
+            member: *member,
+            incarnation: 1,
+            cluster: cluster.clone(),
+        })
+    }
+}
+
+/// Cluster-wide settings, initialized when the cluster is formed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Settings {
+    pub quorum_loss_grace_ms: u64,
+    pub url_allow: Vec<String>,
+    /// URL template for a release that is specified by version only, such as
+    /// `https://releases.example.com/{version}/aegis-server`.
+    pub release_source: Option<String>,
+    pub voters_max: usize,
+    /// Number of approvals that an update needs before it starts, not counting its creator.
+    #[serde(default)]
+    pub approvals: usize,
+    /// Number of identity epochs between automatic state snapshots. 0 disables them.
+    #[serde(default = "snapshot_every")]
+    pub snapshot_every: u64,
+}
+
+const fn snapshot_every() -> u64 {
+    SNAPSHOT_EVERY
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self {
+            quorum_loss_grace_ms: QUORUM_LOSS_GRACE.0,
+            url_allow: Vec::new(),
+            release_source: None,
+            voters_max: VOTERS_MAX,
+            approvals: 0,
+            snapshot_every: SNAPSHOT_EVERY,
+        }
+    }
+}

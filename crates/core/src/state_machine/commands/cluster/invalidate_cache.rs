@@ -1,0 +1,56 @@
+//! What is cached under these keys was changed: nobody serves what is from before that epoch.
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::limits::FLOORS_MAX;
+use crate::cache::Floor;
+use crate::journal::fact::Fact;
+use crate::state_machine::apply::Context;
+use crate::state_machine::commands::{Apply, Who};
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::state::{Reply, State};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InvalidateCache {
+    /// None: whatever is cached.
+    pub keys: Vec<String>,
+    pub epoch: u64,
+}
+
+impl Apply for InvalidateCache {
+    fn who(&self) -> Who<'_> {
+        Who::Client
+    }
+
+    fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        let epoch = self.epoch;
+        let rises = |key: &&String| state.cache_floor(key) < epoch;
+        let keys: Vec<String> = self.keys.iter().filter(rises).cloned().collect();
+        let is_all = self.keys.is_empty() && state.head.cache_floor < epoch;
+        if keys.is_empty() && !is_all {
+            return Ok(Reply::Unchanged);
+        }
+        if is_all {
+            raise(state, epoch);
+        }
+        for key in keys.clone() {
+            state.floors.insert(Floor { key, epoch });
+        }
+        if state.floors.len() > FLOORS_MAX {
+            let mut epochs: Vec<u64> = state.floors.values().map(|floor| floor.epoch).collect();
+            epochs.sort_unstable();
+            let excess = epochs.len() - FLOORS_MAX;
+            raise(state, epochs.get(excess).copied().unwrap_or(epoch));
+        }
+        state.head.invalidated = context.position.index;
+        context.facts.push(Fact::CacheInvalidated { keys, epoch });
+        Ok(Reply::Done)
+    }
+}
+
+/// For every key.
+fn raise(state: &mut State, epoch: u64) {
+    state.head.cache_floor = state.head.cache_floor.max(epoch);
+    let common = state.head.cache_floor;
+    state.floors.retain(|floor| floor.epoch > common);
+}

@@ -1,0 +1,28 @@
+//! The leader has told people of what the journal says up to here: the next leader goes on behind it.
+
+use serde::{Deserialize, Serialize};
+
+use crate::state_machine::apply::Context;
+use crate::state_machine::commands::{Apply, Who};
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::state::{Reply, State};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeepNotified {
+    /// Index in the log, and number within the entry.
+    pub place: (u64, u32),
+}
+
+impl Apply for KeepNotified {
+    fn who(&self) -> Who<'_> {
+        Who::Leader
+    }
+
+    fn apply(&self, state: &mut State, _context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        if state.head.notified >= Some(self.place) {
+            return Ok(Reply::Unchanged);
+        }
+        state.head.notified = Some(self.place);
+        Ok(Reply::Done)
+    }
+}

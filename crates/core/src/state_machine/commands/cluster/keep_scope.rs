@@ -1,0 +1,59 @@
+//! An administrator says which nodes belong together, and who approves what is rolled there.
+
+use serde::{Deserialize, Serialize};
+
+use crate::journal::fact::Fact;
+use crate::scopes::Scope;
+use crate::state_machine::apply::Context;
+use crate::state_machine::commands::{Apply, Class, Who};
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::state::{Reply, State};
+
+/// In the place of the one with its name. Plans that wait are judged by it too.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeepScope {
+    pub scope: Scope,
+}
+
+impl Apply for KeepScope {
+    fn who(&self) -> Who<'_> {
+        Who::Client
+    }
+
+    fn class(&self) -> Class {
+        Class::Record
+    }
+
+    fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        let Scope {
+            name,
+            nodes,
+            approvers,
+            rollback,
+        } = &self.scope;
+        if nodes.is_empty() {
+            return Err(Refusal::EmptyNodes);
+        }
+        for node in nodes {
+            state.node(node)?;
+        }
+        let has_key = |id: &&String| {
+            let token = state.tokens.get(*id);
+            token.is_some_and(|token| token.key.is_some())
+        };
+        if let Some(id) = approvers.iter().find(|id| !has_key(id)) {
+            return Err(Refusal::NoApproverToken { id: id.clone() });
+        }
+        if state.scopes.get(name) == Some(&self.scope) {
+            return Ok(Reply::Unchanged);
+        }
+        state.scopes.insert(self.scope.clone());
+        context.facts.push(Fact::ScopeKept {
+            scope: name.clone(),
+            nodes: nodes.clone(),
+            approvers: approvers.clone(),
+            rollback: *rollback,
+        });
+        Ok(Reply::Done)
+    }
+}

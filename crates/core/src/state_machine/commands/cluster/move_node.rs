@@ -1,0 +1,67 @@
+//! A host says where it is reached now.
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::ids::NodeName;
+use crate::journal::fact::Fact;
+use crate::state_machine::apply::Context;
+use crate::state_machine::commands::{Apply, Who};
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::state::{Reply, State};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MoveNode {
+    pub node: NodeName,
+    pub address: String,
+    pub api: String,
+    pub peer: String,
+}
+
+impl Apply for MoveNode {
+    fn who(&self) -> Who<'_> {
+        Who::Host(&self.node)
+    }
+
+    fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        let Self {
+            node: name,
+            address,
+            api,
+            peer,
+        } = self;
+        free(state, name, address, peer)?;
+        let node = state.node(name)?;
+        if (&node.address, &node.api, &node.peer) == (address, api, peer) {
+            return Ok(Reply::Unchanged);
+        }
+        let node = state.node_mut(name)?;
+        node.address.clone_from(address);
+        node.api.clone_from(api);
+        node.peer.clone_from(peer);
+        context.facts.push(Fact::NodeMoved {
+            node: name.clone(),
+            address: address.clone(),
+            peer: peer.clone(),
+        });
+        Ok(Reply::Done)
+    }
+}
+
+/// Two nodes at one address are one database: the loss of a host would not be noticed.
+pub fn free(state: &State, name: &NodeName, address: &str, peer: &str) -> Result<(), Refusal> {
+    let others = || state.nodes.values().filter(|node| node.name != *name);
+    let taken = [
+        (others().find(|node| node.address == address), address),
+        (others().find(|node| node.peer == peer), peer),
+    ];
+    match taken
+        .into_iter()
+        .find_map(|(node, address)| Some((node?, address)))
+    {
+        None => Ok(()),
+        Some((node, address)) => Err(Refusal::AddressTaken {
+            node: node.name.clone(),
+            address: address.to_owned(),
+        }),
+    }
+}

@@ -1,0 +1,134 @@
+//! Announces a change of members: one at a time, and nothing is granted until it is committed or given up.
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::ids::{MemberId, NodeName};
+use crate::base::numbers::majority;
+use crate::fleet::node::Node;
+use crate::journal::fact::Fact;
+use crate::state_machine::apply::Context;
+use crate::state_machine::commands::{Apply, Who};
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::state::{Reply, State};
+
+/// Announces a change; from here to its end nothing is taken.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OpenMembership {
+    pub change: Change,
+}
+
+impl Apply for OpenMembership {
+    fn who(&self) -> Who<'_> {
+        Who::Client
+    }
+
+    fn is_carried(&self) -> bool {
+        false
+    }
+
+    fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        let change = &self.change;
+        if state.head.membership.opened.as_ref() == Some(change) {
+            return Ok(Reply::Unchanged);
+        }
+        check(state, change)?;
+        state.head.membership.opened = Some(change.clone());
+        context.facts.push(Fact::MembershipOpened {
+            change: describe(state, change),
+        });
+        Ok(Reply::Done)
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Change {
+    Promote {
+        node: NodeName,
+    },
+    Demote {
+        node: NodeName,
+    },
+    Add {
+        member: MemberId,
+    },
+    /// `reachable`: the leader heard its host within `RECONNECT_GRACE`.
+    Remove {
+        node: NodeName,
+        reachable: bool,
+    },
+}
+
+/// What the state alone says against a change.
+pub fn check(state: &State, change: &Change) -> Result<(), Refusal> {
+    if state.head.membership.is_changing() {
+        return Err(Refusal::MembershipChanging);
+    }
+    // A lost member may always go. The node in hand may be waiting for a majority that only a new member can complete.
+    let in_the_way = |holder: &&Node| match change {
+        Change::Remove { node, reachable } => *reachable && holder.name != *node,
+        _ => true,
+    };
+    let mut holders = state.nodes.values().filter(|node| node.slot.is_some());
+    if let Some(held) = holders.find(in_the_way) {
+        return Err(Refusal::SlotHeld {
+            node: held.name.clone(),
+        });
+    }
+    check_change(state, change)
+}
+
+fn check_change(state: &State, change: &Change) -> Result<(), Refusal> {
+    let membership = &state.head.membership;
+    let limit = state
+        .head
+        .cluster
+        .as_ref()
+        .map_or(0, |cluster| cluster.settings.voters_max);
+    match change {
+        Change::Add { .. } => Ok(()),
+        Change::Promote { node } => {
+            state.node(node)?;
+            if membership.voters.len() >= limit {
+                Err(Refusal::VotersFull { limit })
+            } else {
+                Ok(())
+            }
+        }
+        Change::Demote { node } => {
+            let member = state.node(node)?.member;
+            keeps_a_voter(state, member)
+        }
+        Change::Remove { node, reachable } => {
+            let found = state.node(node)?;
+            match state.live_plan_of(node) {
+                Some(plan) if *reachable => Err(Refusal::NodeBusy {
+                    node: node.clone(),
+                    plan: plan.id,
+                }),
+                _ => keeps_a_voter(state, found.member),
+            }
+        }
+    }
+}
+
+fn keeps_a_voter(state: &State, member: MemberId) -> Result<(), Refusal> {
+    let voters = &state.head.membership.voters;
+    if voters.contains(&member) && majority(voters.len() - 1) > voters.len() - 1 {
+        return Err(Refusal::WouldLoseQuorum {
+            detail: "the node is the last voter".to_owned(),
+        });
+    }
+    Ok(())
+}
+
+fn describe(state: &State, change: &Change) -> String {
+    match change {
+        Change::Add { member } => match state.node_of_member(*member) {
+            Some(node) => format!("add {}", node.name),
+            None => format!("add member {member}"),
+        },
+        Change::Promote { node } => format!("promote {node}"),
+        Change::Demote { node } => format!("demote {node}"),
+        Change::Remove { node, .. } => format!("remove {node}"),
+    }
+}

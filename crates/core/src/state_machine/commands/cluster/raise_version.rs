@@ -1,0 +1,193 @@
+//! Raises the cluster version: by an operator's command only, and only once every member is known to
+//! support it. It never falls: what is written at a version stays.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::ids::NodeName;
+use crate::base::version;
+use crate::journal::fact::Fact;
+use crate::state_machine::apply::Context;
+use crate::state_machine::commands::{Apply, Who};
+use crate::state_machine::refusal::{Refusal, Unfit};
+use crate::state_machine::state::{Reply, State};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RaiseVersion {
+    /// `None`: the newest that any member supports.
+    pub to: Option<version::Cluster>,
+    /// What each member's daemon supports, of those that the leader heard within `HEALTH_AGE_MAX`.
+    pub supported: BTreeMap<NodeName, version::Supported>,
+}
+
+impl Apply for RaiseVersion {
+    fn who(&self) -> Who<'_> {
+        Who::Client
+    }
+
+    fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        let Self { to, supported } = self;
+        let current = state.head.version;
+        if *to == Some(current) {
+            return Ok(Reply::Unchanged);
+        }
+        // A joiner that is not in the state yet was not asked what it supports.
+        if state.head.membership.is_changing() {
+            return Err(Refusal::MembershipChanging);
+        }
+        let newest = supported.values().map(|known| known.newest).max();
+        let asked = to.or(newest).unwrap_or(current);
+        if asked < current {
+            return Err(Refusal::ClusterVersion { asked, current });
+        }
+        let unfit = |node: &NodeName| {
+            let supports = supported.get(node).copied();
+            let fit = supports.is_some_and(|known| known.includes(asked));
+            (!fit).then(|| Unfit {
+                node: node.clone(),
+                supports,
+            })
+        };
+        let members: Vec<_> = state.nodes.keys().filter_map(unfit).collect();
+        if !members.is_empty() {
+            let version = asked;
+            return Err(Refusal::VersionUnsupported { version, members });
+        }
+        if asked == current {
+            return Ok(Reply::Unchanged);
+        }
+        state.head.version = asked;
+        context.facts.push(Fact::VersionRaised {
+            from: current,
+            to: asked,
+        });
+        Ok(Reply::Done)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::access::principal::Principal;
+    use crate::base::ids::MemberId;
+    use crate::base::version::{Cluster, Supported};
+    use crate::state_machine::commands::{Change, FormCluster, Settings};
+    use crate::state_machine::submission::Position;
+
+    fn act<T>(what: impl FnOnce(&mut Context<'_>) -> T) -> (T, Vec<Fact>) {
+        let actor = Principal::Member {
+            member: MemberId(1),
+        };
+        let mut context = Context {
+            position: Position {
+                index: 9,
+                term: 1,
+                leader: MemberId(1),
+            },
+            actor: &actor,
+            reason: None,
+            facts: Vec::new(),
+        };
+        let result = what(&mut context);
+        (result, context.facts)
+    }
+
+    /// Two nodes, `a` and `b`.
+    fn formed() -> State {
+        let mut state = State::default();
+        let founder = FormCluster {
+            cluster: "c".to_owned(),
+            node: "a".parse().unwrap(),
+            member: MemberId(1),
+            address: String::new(),
+            api: String::new(),
+            peer: String::new(),
+            zone: None,
+            key: None,
+            watched: false,
+            settings: Settings {
+                quorum_loss_grace_ms: 1,
+                voters_max: 3,
+                ..Settings::default()
+            },
+            token: None,
+            version: None,
+        };
+        act(|context| founder.apply(&mut state, context)).0.unwrap();
+        let mut other = state.nodes.values().next().unwrap().clone();
+        other.name = "b".parse().unwrap();
+        state.nodes.insert(other);
+        state
+    }
+
+    fn supports(newest: &[(&str, u32)]) -> BTreeMap<NodeName, Supported> {
+        let one = |(name, newest): &(&str, u32)| {
+            let supported = Supported {
+                oldest: Cluster(1),
+                newest: Cluster(*newest),
+            };
+            (name.parse().unwrap(), supported)
+        };
+        newest.iter().map(one).collect()
+    }
+
+    fn raised(
+        state: &mut State,
+        to: Option<u32>,
+        newest: &[(&str, u32)],
+    ) -> (Result<Reply, Refusal>, Vec<Fact>) {
+        let raise = RaiseVersion {
+            to: to.map(Cluster),
+            supported: supports(newest),
+        };
+        act(|context| raise.apply(state, context))
+    }
+
+    #[test]
+    fn it_is_raised_once_every_member_is_known_to_support_it() {
+        for (to, newest) in [
+            (None, &[("a", 2)][..]),
+            (Some(2), &[("a", 2)]),
+            (None, &[("a", 2), ("b", 1)]),
+            (Some(2), &[("a", 2), ("b", 1)]),
+            (Some(3), &[("a", 2), ("b", 2)]),
+            (Some(2), &[]),
+            (None, &[]),
+        ] {
+            let mut state = formed();
+            let (result, facts) = raised(&mut state, to, newest);
+            let refused = matches!(result, Err(Refusal::VersionUnsupported { .. }));
+            assert!(refused, "{to:?} {newest:?}: {result:?}");
+            assert_eq!((state.head.version, facts), (Cluster(1), Vec::new()));
+        }
+        let mut state = formed();
+        let (result, _) = raised(&mut state, Some(2), &[("a", 2), ("b", 3)]);
+        assert_eq!((result, state.head.version), (Ok(Reply::Done), Cluster(2)));
+        let again = raised(&mut state, Some(2), &[]);
+        assert_eq!(again, (Ok(Reply::Unchanged), Vec::new()));
+    }
+
+    #[test]
+    fn the_newest_that_any_supports_is_meant_and_nothing_older() {
+        let mut state = formed();
+        let all = [("a", 3), ("b", 3)];
+        let (result, facts) = raised(&mut state, None, &all);
+        assert_eq!(result, Ok(Reply::Done));
+        let (from, to) = (Cluster(1), Cluster(3));
+        assert_eq!(facts, [Fact::VersionRaised { from, to }]);
+        assert_eq!(raised(&mut state, None, &all).0, Ok(Reply::Unchanged));
+        let (asked, current) = (Cluster(2), Cluster(3));
+        let lower = raised(&mut state, Some(2), &all).0;
+        assert_eq!(lower, Err(Refusal::ClusterVersion { asked, current }));
+    }
+
+    #[test]
+    fn not_while_a_member_may_be_joining() {
+        let mut state = formed();
+        let member = MemberId(3);
+        state.head.membership.opened = Some(Change::Add { member });
+        let result = raised(&mut state, None, &[("a", 2), ("b", 2)]).0;
+        assert_eq!(result, Err(Refusal::MembershipChanging));
+    }
+}

@@ -1,0 +1,41 @@
+//! The first word of a cluster that one survivor went on with: a new incarnation, whose generations are newer than any
+//! that the lost part may have given.
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::ids::NodeName;
+use crate::journal::fact::Fact;
+use crate::state_machine::apply::Context;
+use crate::state_machine::commands::{Apply, Who};
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::state::{Reply, State};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecoverCluster {
+    /// The survivor.
+    pub node: NodeName,
+    pub incarnation: u64,
+}
+
+impl Apply for RecoverCluster {
+    fn who(&self) -> Who<'_> {
+        Who::Host(&self.node)
+    }
+
+    fn is_carried(&self) -> bool {
+        false
+    }
+
+    fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        let cluster = state.head.cluster.as_mut().ok_or(Refusal::NotFormed)?;
+        if cluster.incarnation >= self.incarnation {
+            return Ok(Reply::Unchanged);
+        }
+        cluster.incarnation = self.incarnation;
+        context.facts.push(Fact::ClusterRecovered {
+            node: self.node.clone(),
+            incarnation: self.incarnation,
+        });
+        Ok(Reply::Done)
+    }
+}

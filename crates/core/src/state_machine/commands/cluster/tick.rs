@@ -1,0 +1,141 @@
+//! A second has passed: what `run` time alone decides about live plans is decided here.
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::failure::Class;
+use crate::base::ids::PlanId;
+use crate::base::text::few;
+use crate::plans::plan::{Plan, Scope, Status, Turn};
+use crate::plans::progress::{self, Progress};
+use crate::state_machine::apply::Context;
+use crate::state_machine::commands::{Apply, Who};
+use crate::state_machine::edges::{move_plan, turn_by_itself};
+use crate::state_machine::held;
+use crate::state_machine::quorum_loss::judge_gap;
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::state::{Reply, State};
+
+/// Committed each second while a deadline is pending, else each minute.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Tick {
+    /// How long this leader's previous tick took from append to commit.
+    pub previous_ms: u64,
+}
+
+impl Tick {
+    pub const fn after(previous_ms: u64) -> Self {
+        Self { previous_ms }
+    }
+}
+
+impl Apply for Tick {
+    fn who(&self) -> Who<'_> {
+        Who::Leader
+    }
+
+    fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        judge_gap(
+            state,
+            context,
+            self.previous_ms,
+            "an entry was not committed",
+        )?;
+        let run_ms = state.run_ms();
+        let live: Vec<Plan> = state.live_plans().cloned().collect();
+        for plan in live {
+            deadlines(state, context, &plan, run_ms)?;
+        }
+        Ok(Reply::Done)
+    }
+}
+
+/// What `run` time alone decides about the live plan.
+fn deadlines(
+    state: &mut State,
+    context: &mut Context<'_>,
+    plan: &Plan,
+    run_ms: u64,
+) -> Result<(), Refusal> {
+    let id = plan.id;
+    if plan
+        .notice_until_run_ms
+        .is_some_and(|until| run_ms >= until)
+    {
+        let turn = Turn {
+            scope: Scope::All,
+            class: Class::QuorumLost,
+            since_run_ms: run_ms,
+        };
+        let why = plan.detail.clone().unwrap_or_default();
+        return turn_by_itself(state, context, id, turn, why);
+    }
+    if plan.cancelling {
+        if run_ms.saturating_sub(plan.progressed_run_ms) > plan.strategy.rollback_deadline.0 {
+            let detail = state.stored_text().cancel_timed_out();
+            return move_plan(state, context, id, |plan| {
+                plan.detail = Some(detail);
+                plan.cancelled()
+            });
+        }
+        return Ok(());
+    }
+    match plan.status {
+        // It lasts as long as somebody asked for.
+        Status::InProgress if plan.nodes.values().any(Progress::is_drained) => Ok(()),
+        // Whoever has it wait does not have it fail.
+        Status::InProgress if held::told_to_wait(state, plan).is_err() => {
+            state.plan_mut(id)?.progressed_run_ms = run_ms;
+            Ok(())
+        }
+        Status::InProgress => {
+            if run_ms.saturating_sub(plan.progressed_run_ms) > plan.strategy.progress_deadline.0 {
+                return move_plan(state, context, id, |plan| {
+                    plan.pause(false)?;
+                    plan.detail = Some("no node made progress within progress_deadline".to_owned());
+                    Ok(())
+                });
+            }
+            Ok(())
+        }
+        Status::RollingBack => overdue_rollback(state, context, plan, id, run_ms),
+        _ => Ok(()),
+    }
+}
+
+fn overdue_rollback(
+    state: &mut State,
+    context: &mut Context<'_>,
+    plan: &Plan,
+    id: PlanId,
+    run_ms: u64,
+) -> Result<(), Refusal> {
+    let since = plan.turn.as_ref().map_or(run_ms, |turn| turn.since_run_ms);
+    if run_ms.saturating_sub(since) <= plan.strategy.rollback_deadline.0 {
+        return Ok(());
+    }
+    let done = |status: &progress::Status| {
+        matches!(
+            status,
+            progress::Status::RolledBack | progress::Status::Skipped { .. }
+        )
+    };
+    let left: Vec<String> = plan
+        .nodes
+        .iter()
+        .filter(|(name, node)| {
+            let is_back = !node.permitted || done(&node.status);
+            let in_hand = state
+                .nodes
+                .get(*name)
+                .is_some_and(|node| node.slot.is_some());
+            plan.takes_back(name) && (!is_back || in_hand)
+        })
+        .map(|(name, _)| name.to_string())
+        .collect();
+    move_plan(state, context, id, |plan| {
+        plan.fail(format!(
+            "rollback_deadline passed; not rolled back: {}",
+            few(&left)
+        ))
+    })
+}

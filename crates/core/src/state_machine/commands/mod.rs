@@ -1,0 +1,220 @@
+//! Everything that can be proposed to the log, one file a command: its fields, since which cluster version it
+//! exists, who may propose it, and what applying it does.
+
+pub mod access;
+pub mod cluster;
+pub mod node;
+pub mod plan;
+pub mod release;
+pub mod snapshot;
+
+use serde::{Deserialize, Serialize};
+
+use self::access::{advance_epoch, create_token, replace_admin, revoke_token, rotate_token};
+pub use self::cluster::form_cluster::Settings;
+pub use self::cluster::open_membership::Change;
+use self::cluster::{
+    advance_authority, change_settings, close_membership, drop_scope, fail_handoff, form_cluster,
+    invalidate_cache, join_cluster, keep_notified, keep_scope, move_node, open_membership,
+    open_term, raise_version, recover_cluster, replace_authority, tick,
+};
+pub use self::node::grant::Purpose;
+use self::node::{
+    accept_permit, arm_node, clear_drift, fail_node, give_up_node, grant, label_node, note_cut_off,
+    observe, release_slot, retry_node, revert_node, skip_node, undrain_node,
+};
+use self::plan::{
+    approve_plan, cancel_plan, create_plan, edit_plan, execute_plan, hold_rolls, lose_quorum,
+    override_gate, pause_plan, release_hold, restore_backups, resume_plan, roll_back_plan,
+};
+use self::release::{
+    keep_metadata, keep_upload, leave_revoked, lift_quarantine, quarantine_release, roll_newest,
+    schedule_rolls, trust_repository,
+};
+use self::snapshot::{
+    abort_snapshot, approve_snapshot, note_backup, propose_snapshot, prune_journal, restore_records,
+};
+use super::apply::Context;
+use super::refusal::Refusal;
+use super::state::{Reply, State};
+use crate::access::principal::Principal;
+use crate::base::ids::NodeName;
+use crate::base::version;
+
+/// What every command says of itself. It checks everything before it changes anything.
+pub trait Apply {
+    /// From which cluster version on it may stand in the log: a member that does not know it must stop.
+    fn since(&self) -> version::Cluster {
+        version::Cluster::FIRST
+    }
+
+    fn who(&self) -> Who<'_>;
+
+    /// True when a member may hand it to the leader for whoever asked. What the leader's own member must judge
+    /// first, or act on afterwards, is proposed there.
+    fn is_carried(&self) -> bool {
+        !matches!(self.who(), Who::Leader)
+    }
+
+    fn class(&self) -> Class {
+        Class::Ordinary
+    }
+
+    fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal>;
+}
+
+/// Who may stand behind a command.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Who<'a> {
+    /// A person or program, whose role was judged where it came in, or a member for itself.
+    Client,
+    /// The host of this node: nobody else reports or acts for it.
+    Host(&'a NodeName),
+    /// The leader of the entry's own term.
+    Leader,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Class {
+    Ordinary,
+    /// Changes what a snapshot is taken of: it waits while one is.
+    Record,
+    /// Stops or takes back what is going on. No limit on ordinary requests may stand in its way.
+    EmergencyStop,
+}
+
+macro_rules! commands {
+    ($($file:ident :: $name:ident,)*) => {
+        $(pub use self::$file::$name;)*
+
+        #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+        pub enum Command {
+            $($name($name),)*
+        }
+
+        $(impl From<$name> for Command {
+            fn from(command: $name) -> Self {
+                Self::$name(command)
+            }
+        })*
+
+        #[cfg(any(test, feature = "testing"))]
+        impl Command {
+            pub const NAMES: &[&str] = &[$(stringify!($name),)*];
+
+            pub const fn name(&self) -> &'static str {
+                match self {
+                    $(Self::$name(_) => stringify!($name),)*
+                }
+            }
+        }
+
+        impl Command {
+            fn inner(&self) -> &dyn Apply {
+                match self {
+                    $(Self::$name(command) => command,)*
+                }
+            }
+        }
+    };
+}
+
+commands! {
+    create_plan::CreatePlan,
+    approve_plan::ApprovePlan,
+    edit_plan::EditPlan,
+    execute_plan::ExecutePlan,
+    pause_plan::PausePlan,
+    override_gate::OverrideGate,
+    resume_plan::ResumePlan,
+    cancel_plan::CancelPlan,
+    roll_back_plan::RollBackPlan,
+    restore_backups::RestoreBackups,
+    retry_node::RetryNode,
+    skip_node::SkipNode,
+    release_slot::ReleaseSlot,
+    clear_drift::ClearDrift,
+    arm_node::ArmNode,
+    label_node::LabelNode,
+    undrain_node::UndrainNode,
+    create_token::CreateToken,
+    rotate_token::RotateToken,
+    revoke_token::RevokeToken,
+    open_membership::OpenMembership,
+    close_membership::CloseMembership,
+    raise_version::RaiseVersion,
+    change_settings::ChangeSettings,
+    replace_authority::ReplaceAuthority,
+    advance_authority::AdvanceAuthority,
+    trust_repository::TrustRepository,
+    keep_metadata::KeepMetadata,
+    keep_upload::KeepUpload,
+    quarantine_release::QuarantineRelease,
+    lift_quarantine::LiftQuarantine,
+    schedule_rolls::ScheduleRolls,
+    invalidate_cache::InvalidateCache,
+    propose_snapshot::ProposeSnapshot,
+    approve_snapshot::ApproveSnapshot,
+    note_backup::NoteBackup,
+    abort_snapshot::AbortSnapshot,
+    prune_journal::PruneJournal,
+    restore_records::RestoreRecords,
+    replace_admin::ReplaceAdmin,
+    advance_epoch::AdvanceEpoch,
+    hold_rolls::HoldRolls,
+    release_hold::ReleaseHold,
+    keep_scope::KeepScope,
+    drop_scope::DropScope,
+    roll_newest::RollNewest,
+    leave_revoked::LeaveRevoked,
+    keep_notified::KeepNotified,
+    form_cluster::FormCluster,
+    join_cluster::JoinCluster,
+    recover_cluster::RecoverCluster,
+    move_node::MoveNode,
+    observe::Observe,
+    accept_permit::AcceptPermit,
+    open_term::OpenTerm,
+    tick::Tick,
+    grant::Grant,
+    revert_node::RevertNode,
+    fail_handoff::FailHandoff,
+    fail_node::FailNode,
+    give_up_node::GiveUpNode,
+    note_cut_off::NoteCutOff,
+    lose_quorum::LoseQuorum,
+}
+
+impl Apply for Command {
+    fn since(&self) -> version::Cluster {
+        self.inner().since()
+    }
+
+    fn who(&self) -> Who<'_> {
+        self.inner().who()
+    }
+
+    fn is_carried(&self) -> bool {
+        self.inner().is_carried()
+    }
+
+    fn class(&self) -> Class {
+        self.inner().class()
+    }
+
+    fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        proposed_by(state, context, self.who())?;
+        self.inner().apply(state, context)
+    }
+}
+
+fn proposed_by(state: &State, context: &Context<'_>, who: Who<'_>) -> Result<(), Refusal> {
+    let is_member = |member| *context.actor == Principal::Member { member };
+    match who {
+        Who::Client => Ok(()),
+        Who::Host(name) if is_member(state.node(name)?.member) => Ok(()),
+        Who::Host(name) => Err(Refusal::ForeignReport { node: name.clone() }),
+        Who::Leader if is_member(context.position.leader) => Ok(()),
+        Who::Leader => Err(Refusal::NotTheLeader),
+    }
+}

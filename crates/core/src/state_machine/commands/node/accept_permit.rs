@@ -1,0 +1,81 @@
+//! A host's permit to disrupt. The leader appended it while its gates held; here everything replicated is checked.
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::ids::NodeName;
+use crate::base::limits::GRANT_AGE_MAX;
+use crate::fleet::intent::{Permit, PermitKind};
+use crate::fleet::node::Cutover;
+use crate::journal::fact::Fact;
+use crate::state_machine::apply::Context;
+use crate::state_machine::commands::{Apply, Who};
+use crate::state_machine::no_return;
+use crate::state_machine::permits::may_permit;
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::state::{Reply, State};
+
+/// Drain or restart: what the host may do next.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AcceptPermit {
+    pub node: NodeName,
+    pub permit: Permit,
+}
+
+impl Apply for AcceptPermit {
+    fn who(&self) -> Who<'_> {
+        Who::Host(&self.node)
+    }
+
+    fn is_carried(&self) -> bool {
+        false
+    }
+
+    fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        let Self { node: name, permit } = self;
+        let node = state.node(name)?;
+        may_permit(state, node, permit)?;
+        let Some(intent) = &node.intent else {
+            return Err(Refusal::StaleGeneration {
+                node: name.clone(),
+                newest: node.generation.to_string(),
+            });
+        };
+        if permit.kind == PermitKind::Drain
+            && let Some(granted) = &intent.granted
+        {
+            if granted.term != context.position.term {
+                return Err(Refusal::GrantOfOldTerm { node: name.clone() });
+            }
+            if state.run_ms().saturating_sub(granted.run_ms) > GRANT_AGE_MAX.0 {
+                return Err(Refusal::GrantTooOld { node: name.clone() });
+            }
+        }
+        let plan = intent.plan;
+        let starts = intent.goal.wants().map(|binary| binary.digest);
+        let node = state.node_mut(name)?;
+        if permit.kind == PermitKind::Start {
+            node.cutover = starts.map(Cutover::MayStart);
+        }
+        node.open
+            .retain(|open| (open.kind, open.generation) != (permit.kind, permit.generation));
+        node.open.push(permit.clone());
+        if let Some(progress) = state.plan_mut(plan)?.nodes.get_mut(name) {
+            progress.permitted = true;
+        }
+        if permit.kind == PermitKind::Restart {
+            no_return::pass(state.plan_mut(plan)?, context, name);
+        }
+        let Permit {
+            generation,
+            kind,
+            attempt,
+        } = permit.clone();
+        context.facts.push(Fact::Permitted {
+            node: name.clone(),
+            generation,
+            kind,
+            attempt,
+        });
+        Ok(Reply::Done)
+    }
+}

@@ -1,0 +1,31 @@
+//! An operator lets plans act on a node that was adopted: until then it is only watched.
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::ids::NodeName;
+use crate::journal::fact::Fact;
+use crate::state_machine::apply::Context;
+use crate::state_machine::commands::{Apply, Who};
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::state::{Reply, State};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ArmNode {
+    pub node: NodeName,
+}
+
+impl Apply for ArmNode {
+    fn who(&self) -> Who<'_> {
+        Who::Client
+    }
+
+    fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        let name = &self.node;
+        if !state.node(name)?.watched {
+            return Ok(Reply::Unchanged);
+        }
+        state.node_mut(name)?.watched = false;
+        context.facts.push(Fact::NodeArmed { node: name.clone() });
+        Ok(Reply::Done)
+    }
+}

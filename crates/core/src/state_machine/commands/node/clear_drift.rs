@@ -1,0 +1,38 @@
+//! An operator accepts what somebody else changed on a node: also the file that lies there may be started from now on.
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::ids::NodeName;
+use crate::journal::fact::Fact;
+use crate::state_machine::apply::Context;
+use crate::state_machine::commands::{Apply, Who};
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::state::{Reply, State};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClearDrift {
+    pub node: NodeName,
+}
+
+impl Apply for ClearDrift {
+    fn who(&self) -> Who<'_> {
+        Who::Client
+    }
+
+    fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        let name = &self.node;
+        let node = state.node(name)?;
+        let installed = node.database.installed;
+        let accepted = installed.filter(|_| installed != node.database.digest);
+        if node.drifted.is_none() && accepted == node.accepted {
+            return Ok(Reply::Unchanged);
+        }
+        let node = state.node_mut(name)?;
+        node.drifted = None;
+        node.accepted = accepted;
+        context
+            .facts
+            .push(Fact::DriftCleared { node: name.clone() });
+        Ok(Reply::Done)
+    }
+}

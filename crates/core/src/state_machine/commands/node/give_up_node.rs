@@ -1,0 +1,52 @@
+//! A host is silent for too long: the strategy's `on_unreachable`.
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::ids::{Generation, NodeName, PlanId};
+use crate::plans::plan::Status;
+use crate::plans::strategy::OnUnreachable;
+use crate::state_machine::apply::Context;
+use crate::state_machine::commands::{Apply, Who};
+use crate::state_machine::edges::{move_node, move_plan, progress, stale, still_so};
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::state::{Reply, State};
+
+/// The strategy's `on_unreachable`. A rollback waits until its own deadline instead.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GiveUpNode {
+    pub plan: PlanId,
+    pub node: NodeName,
+    pub after: Generation,
+}
+
+impl Apply for GiveUpNode {
+    fn who(&self) -> Who<'_> {
+        Who::Leader
+    }
+
+    fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        let (plan, name, after) = (self.plan, &self.node, self.after);
+        still_so(state, plan, name, after)?;
+        let found = state.plan(plan)?;
+        if found.status != Status::InProgress {
+            return Err(stale(format!("plan {plan} is {}", found.status)));
+        }
+        let status = &progress(state, plan, name)?.status;
+        if status.skip(String::new()).is_err() {
+            return Err(stale(format!("{name} is {}", status.name())));
+        }
+        let text = state.stored_text();
+        match found.strategy.on_unreachable {
+            OnUnreachable::Pause => move_plan(state, context, plan, |plan| {
+                plan.pause(plan.notice_until_run_ms.is_some())?;
+                plan.detail = Some(text.daemon_unreachable(name));
+                Ok(())
+            })?,
+            OnUnreachable::Skip => {
+                let reason = text.host_unreachable();
+                move_node(state, context, plan, name, |status| status.skip(reason))?;
+            }
+        }
+        Ok(Reply::Done)
+    }
+}

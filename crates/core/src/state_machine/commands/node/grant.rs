@@ -1,0 +1,223 @@
+//! The committed decision to let a node be disrupted, judged again against everything that is replicated.
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::ids::{Generation, NodeName, PlanId};
+use crate::fleet::intent::{Evidence, Goal, Granted, Intent, OthersHealthy};
+use crate::fleet::node::{Node, Slot};
+use crate::journal::fact::Fact;
+use crate::plans::gates::BlockedGate;
+use crate::plans::plan::{Plan, Status};
+use crate::plans::progress;
+use crate::plans::spec::Kind;
+use crate::state_machine::apply::Context;
+use crate::state_machine::commands::{Apply, Who};
+use crate::state_machine::edges::{move_node, progress, stale};
+use crate::state_machine::gates::Seen;
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::state::{Reply, State};
+use crate::state_machine::{data_checks, gates};
+
+/// What it rests on is in it, so that every member judges it alike.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Grant {
+    pub plan: PlanId,
+    /// The plan's revision the decision rests on.
+    pub revision: u64,
+    pub node: NodeName,
+    /// The node's newest generation when this was decided.
+    pub after: Generation,
+    pub purpose: Purpose,
+    pub evidence: Vec<Evidence>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub others: Option<OthersHealthy>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Purpose {
+    Update,
+    /// `marked`: the node is unhealthy and needs no free slot.
+    Rollback {
+        marked: bool,
+    },
+}
+
+impl Apply for Grant {
+    fn who(&self) -> Who<'_> {
+        Who::Leader
+    }
+
+    fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        let seen = self.seen(state);
+        self.judge(state, context, &seen)?;
+        let was_healthy = seen.healthy(&self.node) == Some(true);
+        let goal = self.goal(state)?;
+        let plan = state.plan(self.plan)?;
+        let deadlines = match self.purpose {
+            Purpose::Update => plan.strategy.deadlines.clone(),
+            Purpose::Rollback { .. } => plan.strategy.deadlines.for_rollback(),
+        };
+        let forward = plan.goes_forward();
+        let (run_ms, term) = (state.run_ms(), context.position.term);
+        let name = goal.name().to_owned();
+        let intent = Intent {
+            generation: self.after.next(),
+            plan: self.plan,
+            goal,
+            deadlines,
+            granted: Some(Granted {
+                term,
+                run_ms,
+                was_healthy,
+            }),
+            hard_fork: plan.strategy.hard_fork,
+            restart: plan.kind == Kind::Restart,
+            hooks: plan.strategy.hooks.clone(),
+            restore: plan.restores(&self.node),
+            data: data_checks::policy(plan, &self.node, !forward),
+        };
+        move_node(
+            state,
+            context,
+            self.plan,
+            &self.node,
+            |status| match forward {
+                true => status.grant(),
+                false => status.grant_rollback(),
+            },
+        )?;
+        let node = state.node_mut(&self.node)?;
+        let first = node.slot.is_none();
+        let slot = Slot {
+            plan: self.plan,
+            was_healthy,
+            ran: node.database.digest,
+            since_run_ms: run_ms,
+        };
+        node.slot.get_or_insert(slot);
+        node.generation = node.generation.next();
+        node.answered = None;
+        node.intent = Some(intent);
+        context.facts.push(Fact::Granted {
+            plan: self.plan,
+            node: self.node.clone(),
+            generation: node.generation,
+            goal: name,
+            leader: context.position.leader,
+            first,
+            evidence: self.evidence.clone(),
+            others: self.others.clone(),
+        });
+        Ok(Reply::Done)
+    }
+}
+
+impl Grant {
+    fn seen<'a>(&'a self, state: &'a State) -> Seen<'a> {
+        let others = self.others.as_ref();
+        let others = others.map(|others| others.named(&self.evidence, state.nodes.keys()));
+        let others = others.unwrap_or_default().into_iter();
+        let listed = self.evidence.iter().map(|seen| (&seen.node, seen.healthy));
+        Seen::new(others.map(|name| (name, true)).chain(listed))
+    }
+
+    fn judge(&self, state: &State, context: &Context<'_>, seen: &Seen<'_>) -> Result<(), Refusal> {
+        let plan = state.plan(self.plan)?;
+        let node = state.node(&self.node)?;
+        if plan.revision != self.revision {
+            let (id, revision) = (plan.id, plan.revision);
+            return Err(stale(format!("plan {id} is at revision {revision}")));
+        }
+        if node.generation != self.after {
+            let (name, generation) = (&node.name, node.generation);
+            return Err(stale(format!("{name} is at generation {generation}")));
+        }
+        let status = &progress(state, plan.id, &node.name)?.status;
+        if !self.is_wanted(plan, node, status, seen) {
+            return Err(stale(format!(
+                "{} is {} and the plan is {}",
+                node.name,
+                status.name(),
+                plan.status
+            )));
+        }
+        gates::membership(state, plan, node).map_err(shut)?;
+        let blocked = match self.purpose {
+            Purpose::Update => gates::for_update(state, seen, plan, node),
+            Purpose::Rollback { marked } => {
+                // Marked for being unhealthy, which the evidence must say too.
+                let sick = marked && seen.is_sick(&node.name);
+                gates::for_rollback(state, seen, plan, node, sick)
+            }
+        };
+        blocked
+            .into_iter()
+            .next()
+            .map_or(Ok(()), |first| Err(shut(first)))?;
+        gates::handoff(state, Some(context.position.leader), node).map_err(shut)
+    }
+
+    /// True while the plan is to do this with the node next.
+    fn is_wanted(
+        &self,
+        plan: &Plan,
+        node: &Node,
+        status: &progress::Status,
+        seen: &Seen<'_>,
+    ) -> bool {
+        let forward = plan.goes_forward() && plan.all_staged() && !node.past_boundary();
+        match self.purpose {
+            Purpose::Update => forward && status.grant().is_ok(),
+            // A plan of kind rollback goes forward to where its nodes came from. It takes an unhealthy one under a
+            // rollback's gates: what it runs may be what keeps it and others from serving.
+            Purpose::Rollback { marked } if plan.is_rollback() => {
+                marked && seen.is_sick(&node.name) && forward && status.grant().is_ok()
+            }
+            Purpose::Rollback { .. } => {
+                let due = plan.status == Status::RollingBack && plan.takes_back(&node.name);
+                due && status.grant_rollback().is_ok()
+            }
+        }
+    }
+
+    fn goal(&self, state: &State) -> Result<Goal, Refusal> {
+        let missing = |what: &str| Refusal::Internal {
+            detail: format!("{} of {} has no {what}", self.node, self.plan),
+        };
+        if state.plan(self.plan)?.kind == Kind::Drain {
+            return Ok(Goal::Drain);
+        }
+        let back = progress(state, self.plan, &self.node)?
+            .rollback_target
+            .clone();
+        let back = back.ok_or_else(|| missing("rollback target"))?;
+        let plan = state.plan(self.plan)?;
+        let target = || {
+            let target = plan.target_of(&self.node);
+            target.ok_or_else(|| missing("target"))
+        };
+        Ok(match self.purpose {
+            Purpose::Update => Goal::Update {
+                target: target()?,
+                rollback_target: back,
+                back_up_data: plan.backs_up_data(),
+                returns: plan.kind == Kind::Rollback,
+                irreversible: plan.is_irreversible(),
+            },
+            Purpose::Rollback { marked } if plan.is_rollback() => Goal::Rollback {
+                target: target()?,
+                marked,
+                keeps_writes: false,
+            },
+            Purpose::Rollback { marked } => Goal::Rollback {
+                target: back,
+                marked,
+                keeps_writes: !plan.back_by_hand,
+            },
+        })
+    }
+}
+
+fn shut(blocked: BlockedGate) -> Refusal {
+    Refusal::GateShut { blocked }
+}

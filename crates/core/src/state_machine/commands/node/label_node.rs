@@ -1,0 +1,47 @@
+//! Somebody says what a node is, so that plans can choose it by that. Plans that are there keep their nodes.
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::ids::NodeName;
+use crate::base::limits::LABELS_MAX;
+use crate::fleet::label::Label;
+use crate::journal::fact::Fact;
+use crate::state_machine::apply::Context;
+use crate::state_machine::commands::{Apply, Who};
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::state::{Reply, State};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LabelNode {
+    pub node: NodeName,
+    pub set: Vec<Label>,
+    /// Keys.
+    pub remove: Vec<NodeName>,
+}
+
+impl Apply for LabelNode {
+    fn who(&self) -> Who<'_> {
+        Who::Client
+    }
+
+    fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        let Self { node, set, remove } = self;
+        let known = &state.node(node)?.labels;
+        let mut labels = known.clone();
+        labels.retain(|key, _| !remove.contains(key));
+        labels.extend(set.iter().cloned().map(|Label { key, value }| (key, value)));
+        if labels.len() > LABELS_MAX {
+            return Err(Refusal::TooManyLabels { limit: LABELS_MAX });
+        }
+        if labels == *known {
+            return Ok(Reply::Unchanged);
+        }
+        let row = state.node_mut(node)?;
+        row.labels = labels;
+        context.facts.push(Fact::NodeLabelled {
+            node: node.clone(),
+            labels: row.labels().iter().map(Label::to_string).collect(),
+        });
+        Ok(Reply::Done)
+    }
+}

@@ -1,0 +1,16 @@
+//! Commands about one node: its slot, its restart permit and what its host observed.
+
+pub mod accept_permit;
+pub mod arm_node;
+pub mod clear_drift;
+pub mod fail_node;
+pub mod give_up_node;
+pub mod grant;
+pub mod label_node;
+pub mod note_cut_off;
+pub mod observe;
+pub mod release_slot;
+pub mod retry_node;
+pub mod revert_node;
+pub mod skip_node;
+pub mod undrain_node;

@@ -1,0 +1,67 @@
+//! A node that failed or was skipped is tried again.
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::ids::{NodeName, PlanId};
+use crate::fleet::intent::{Goal, Intent};
+use crate::plans::plan::{Direction, Status};
+use crate::plans::progress;
+use crate::plans::spec::Kind;
+use crate::state_machine::apply::Context;
+use crate::state_machine::commands::{Apply, Who};
+use crate::state_machine::edges::{move_node, operator_changed, progress, wrong, wrong_node};
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::starting::stage;
+use crate::state_machine::state::{Reply, State};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RetryNode {
+    pub plan: PlanId,
+    pub node: NodeName,
+}
+
+impl Apply for RetryNode {
+    fn who(&self) -> Who<'_> {
+        Who::Client
+    }
+
+    fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        let (id, name) = (self.plan, &self.node);
+        let plan = state.plan(id)?;
+        if !matches!(
+            plan.status,
+            Status::InProgress
+                | Status::Paused {
+                    of: Direction::Forward,
+                    ..
+                }
+        ) {
+            return Err(wrong(id, &plan.status, "retry a node"));
+        }
+        let progress = progress(state, id, name)?;
+        let (status, is_known) = (&progress.status, progress.rollback_target.is_some());
+        let node = state.node(name)?;
+        // What it was to fetch may not have arrived, or something else did.
+        let fetched = |intent: &Intent| !matches!(intent.goal, Goal::Stage { .. });
+        let is_staged = is_known && node.intent.as_ref().is_some_and(fetched);
+        if !matches!(
+            status,
+            progress::Status::Failed { .. } | progress::Status::Skipped { .. }
+        ) {
+            return Err(wrong_node(name, status, "be retried"));
+        }
+        if node.past_boundary() {
+            return Err(Refusal::PermitOpen { node: name.clone() });
+        }
+        // Who holds a slot since an earlier plan has not even been looked at for this one. A drain fetches nothing.
+        let has_all = plan.kind == Kind::Drain || (node.slot.is_some() && is_staged);
+        move_node(state, context, id, name, |status| status.retry())?;
+        if has_all {
+            // The next grant keeps the slot.
+            move_node(state, context, id, name, |status| status.staged())?;
+        } else {
+            stage(state, id, name)?;
+        }
+        operator_changed(state, id)
+    }
+}

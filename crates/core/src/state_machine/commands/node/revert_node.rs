@@ -1,0 +1,60 @@
+//! Takes a grant back before its boundary.
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::ids::{Generation, NodeName};
+use crate::fleet::intent::{Goal, Intent};
+use crate::journal::fact::Fact;
+use crate::state_machine::apply::Context;
+use crate::state_machine::commands::{Apply, Who};
+use crate::state_machine::edges::stale;
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::state::{Reply, State};
+
+/// Puts a node before its boundary back: install path equal to the running file, undrained.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RevertNode {
+    pub node: NodeName,
+    pub after: Generation,
+}
+
+impl Apply for RevertNode {
+    fn who(&self) -> Who<'_> {
+        Who::Leader
+    }
+
+    fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        let (name, after) = (&self.node, self.after);
+        let node = state.node(name)?;
+        if node.generation != after {
+            return Err(stale(format!(
+                "{name} is at generation {}",
+                node.generation
+            )));
+        }
+        if node.past_boundary() {
+            return Err(stale(format!("{name} already has a restart permit")));
+        }
+        let Some(intent) = node
+            .intent
+            .clone()
+            .filter(|intent| intent.goal.disrupts() && node.answered.is_none())
+        else {
+            return Err(stale(format!("{name} has no action in progress to revert")));
+        };
+        let node = state.node_mut(name)?;
+        node.generation = node.generation.next();
+        node.answered = None;
+        node.intent = Some(Intent {
+            generation: node.generation,
+            goal: Goal::Revert,
+            granted: None,
+            ..intent
+        });
+        context.facts.push(Fact::Reverted {
+            node: name.clone(),
+            generation: node.generation,
+        });
+        Ok(Reply::Done)
+    }
+}

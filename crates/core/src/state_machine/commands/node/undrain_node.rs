@@ -1,0 +1,60 @@
+//! Whoever works on a host is done before its time, or needs more: when its node returns to the balancer is said anew.
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::ids::NodeName;
+use crate::journal::fact::Fact;
+use crate::plans::spec::{Kind, Until};
+use crate::state_machine::apply::Context;
+use crate::state_machine::commands::{Apply, Class, Who};
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::state::{Reply, State};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UndrainNode {
+    pub node: NodeName,
+    /// From now on.
+    #[serde(default)]
+    pub after_ms: u64,
+}
+
+impl Apply for UndrainNode {
+    fn who(&self) -> Who<'_> {
+        Who::Client
+    }
+
+    fn class(&self) -> Class {
+        Class::EmergencyStop
+    }
+
+    fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        state.node(&self.node)?;
+        let drain = state.live_plan_of(&self.node);
+        let drain = drain.filter(|plan| plan.kind == Kind::Drain);
+        let Some((id, revision)) = drain.map(|plan| (plan.id, plan.revision)) else {
+            let node = self.node.clone();
+            return Err(Refusal::NotDrained { node });
+        };
+        let after_ms = self.after_ms;
+        let after = |now_ms: u64| match after_ms {
+            0 => 0,
+            _ => now_ms.saturating_add(after_ms),
+        };
+        let until = Until {
+            run_ms: after(state.run_ms()),
+            wall_ms: after(state.head.clock.wall_ms),
+        };
+        let plan = state.plan_mut(id)?;
+        plan.until = Some(until);
+        if let Some(reason) = context.reason.filter(|_| after_ms > 0) {
+            plan.detail = Some(reason.to_owned());
+        }
+        let node = self.node.clone();
+        context.facts.push(Fact::Undrained {
+            plan: id,
+            node,
+            after_ms,
+        });
+        Ok(Reply::Plan { id, revision })
+    }
+}

@@ -1,0 +1,106 @@
+//! An approver says yes to a plan that somebody else made.
+
+use serde::{Deserialize, Serialize};
+
+use crate::access::principal::Principal;
+use crate::base::base64::Base64;
+use crate::base::ids::PlanId;
+use crate::journal::fact::Fact;
+use crate::plans::approval::{Approval, statement};
+use crate::plans::plan::Status;
+use crate::releases::certificate::is_by;
+use crate::state_machine::apply::Context;
+use crate::state_machine::approvals;
+use crate::state_machine::commands::{Apply, Class, Who};
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::state::{Reply, State};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ApprovePlan {
+    pub plan: PlanId,
+    /// Of what was looked at.
+    pub revision: u64,
+    /// Over [`statement`].
+    pub signature: Base64,
+}
+
+impl Apply for ApprovePlan {
+    fn who(&self) -> Who<'_> {
+        Who::Client
+    }
+
+    fn class(&self) -> Class {
+        Class::Record
+    }
+
+    fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        let plan = state.plan(self.plan)?;
+        if plan.status != Status::Pending {
+            return Err(Refusal::WrongStatus {
+                plan: plan.id,
+                status: plan.status.name().to_owned(),
+                event: "be approved".to_owned(),
+            });
+        }
+        if plan.revision != self.revision {
+            return Err(Refusal::RevisionMismatch {
+                plan: plan.id,
+                current: plan.revision,
+                given: self.revision,
+            });
+        }
+        let refused = |why: &str| {
+            Err(Refusal::NotAnApprover {
+                why: why.to_owned(),
+            })
+        };
+        let Principal::Token { id, .. } = context.actor else {
+            return refused("an approver's token is required; pass it with --token-file");
+        };
+        let Some(key) = state.tokens.get(id).and_then(|token| token.key.clone()) else {
+            return refused("this token has no signing key");
+        };
+        if plan.creator == state.name_of(context.actor) {
+            return refused("the creator of a plan cannot approve it");
+        }
+        let participants = approvals::participants(state, plan);
+        if !participants.is_empty() && !participants.contains(id) {
+            let names: Vec<&str> = participants.iter().map(String::as_str).collect();
+            return refused(&format!(
+                "only {} can approve plans for these nodes",
+                names.join(" and ")
+            ));
+        }
+        let cluster = state.head.cluster.as_ref();
+        let cluster = cluster.map_or("", |cluster| cluster.id.as_str());
+        let (release, data) = (plan.release.as_ref(), plan.data.as_ref());
+        let statement = release.map(|of| statement(cluster, plan.id, plan.revision, of, data));
+        let statement = statement.unwrap_or_default();
+        if !is_by(
+            key.as_bytes(),
+            statement.as_bytes(),
+            self.signature.as_bytes(),
+        ) {
+            return refused("the signature does not match this token's key or this plan");
+        }
+        // One key is one person, however many tokens it has.
+        if approvals::given(state, plan).any(|approval| approval.key == key) {
+            return Ok(Reply::Unchanged);
+        }
+        let approval = Approval {
+            by: id.clone(),
+            key: key.clone(),
+            revision: plan.revision,
+            wall_ms: state.head.clock.wall_ms,
+        };
+        state.plan_mut(self.plan)?.approvals.push(approval);
+        context.facts.push(Fact::PlanApproved {
+            plan: self.plan,
+            by: id.clone(),
+            statement,
+            key,
+            signature: self.signature.clone(),
+        });
+        Ok(Reply::Done)
+    }
+}

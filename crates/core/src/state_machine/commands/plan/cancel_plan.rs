@@ -1,0 +1,51 @@
+//! Ends a plan where it is: nodes before their boundary are put back, the others finished.
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::ids::PlanId;
+use crate::journal::fact::Fact;
+use crate::plans::plan::{Direction, Status};
+use crate::state_machine::apply::Context;
+use crate::state_machine::commands;
+use crate::state_machine::commands::{Apply, Who};
+use crate::state_machine::edges::{move_plan, operator_changed, wrong};
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::state::{Reply, State};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CancelPlan {
+    pub plan: PlanId,
+}
+
+impl Apply for CancelPlan {
+    fn who(&self) -> Who<'_> {
+        Who::Client
+    }
+
+    fn class(&self) -> commands::Class {
+        commands::Class::EmergencyStop
+    }
+
+    fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        let id = self.plan;
+        let plan = state.plan(id)?;
+        if plan.cancelling || plan.status == Status::Cancelled {
+            return Ok(Reply::Unchanged);
+        }
+        match plan.status {
+            Status::Pending => move_plan(state, context, id, |plan| plan.cancelled())?,
+            Status::InProgress
+            | Status::Paused {
+                of: Direction::Forward,
+                ..
+            } => {
+                let plan = state.plan_mut(id)?;
+                plan.cancelling = true;
+                plan.notice_until_run_ms = None;
+                context.facts.push(Fact::PlanCancelling { plan: id });
+            }
+            _ => return Err(wrong(id, &plan.status, "be cancelled")),
+        }
+        operator_changed(state, id)
+    }
+}

@@ -1,0 +1,186 @@
+//! Whoever watches a plan gives its nodes more time, or less, also the one that is in hand; or corrects where its release
+//! comes from.
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::address::without_secrets;
+use crate::base::digest::Digest;
+use crate::base::ids::{NodeName, PlanId};
+use crate::base::limits::EDITS_KEPT;
+use crate::fleet::intent::Goal;
+use crate::fleet::node::Node;
+use crate::journal::fact::Fact;
+use crate::plans::deadlines::Deadlines;
+use crate::plans::edit::Edit;
+use crate::plans::origins::archive_at;
+use crate::plans::plan::{Plan, Status};
+use crate::plans::spec::Release;
+use crate::state_machine::apply::Context;
+use crate::state_machine::commands::{Apply, Who};
+use crate::state_machine::edges::{operator_changed, wrong};
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::request::{check_url, check_window};
+use crate::state_machine::starting::stage;
+use crate::state_machine::state::{Reply, State};
+use crate::state_machine::{approvals, quarantine};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EditPlan {
+    pub plan: PlanId,
+    pub deadlines: Deadlines,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub source: Option<Source>,
+    /// That was looked at.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub revision: Option<u64>,
+}
+
+/// Where a release lies, and what must arrive.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Source {
+    pub url: String,
+    pub sha256: Digest,
+}
+
+impl Apply for EditPlan {
+    fn who(&self) -> Who<'_> {
+        Who::Client
+    }
+
+    fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        let (id, deadlines) = (self.plan, &self.deadlines);
+        let plan = state.plan(id)?;
+        if plan.status.is_final() {
+            return Err(wrong(id, &plan.status, "be edited"));
+        }
+        let mut changes = plan.strategy.deadlines.changes(deadlines);
+        let corrected = self.corrected(plan)?;
+        if changes.is_empty() && corrected.is_none() {
+            return Ok(Reply::Unchanged);
+        }
+        if let Some(given) = self.revision.filter(|given| *given != plan.revision) {
+            return Err(Refusal::RevisionMismatch {
+                plan: id,
+                current: plan.revision,
+                given,
+            });
+        }
+        let mut strategy = plan.strategy.clone();
+        strategy.deadlines = deadlines.clone();
+        check_window(&strategy)?;
+        let mut other_file = false;
+        if let Some((was, is)) = plan.release.as_ref().zip(corrected.as_ref()) {
+            check_url(state, &is.url)?;
+            other_file = is.sha256 != was.sha256 || archive_at(&is.url) != archive_at(&was.url);
+            if other_file {
+                check_other_file(state, context, plan, is)?;
+            }
+            changes.extend(told(was, is));
+        }
+
+        let (by, wall_ms) = (state.name_of(context.actor), state.head.clock.wall_ms);
+        let plan = state.plan_mut(id)?;
+        plan.strategy = strategy;
+        // Else one person could choose a file in somebody else's plan, and approve it.
+        if other_file {
+            plan.creator.clone_from(&by);
+        }
+        if plan.edits.len() == EDITS_KEPT {
+            plan.edits.remove(0);
+        }
+        plan.edits.push(Edit {
+            revision: plan.revision + 1,
+            by,
+            reason: context.reason.map(str::to_owned),
+            wall_ms,
+            changes: changes.clone(),
+        });
+        give_times(state, id, deadlines);
+        if let Some(release) = corrected {
+            state.plan_mut(id)?.release = Some(release);
+            fetch_anew(state, id)?;
+        }
+        context.facts.push(Fact::PlanEdited {
+            plan: id,
+            changes,
+            other_file,
+        });
+        operator_changed(state, id)
+    }
+}
+
+impl EditPlan {
+    /// `None`: its release stays as it is.
+    fn corrected(&self, plan: &Plan) -> Result<Option<Release>, Refusal> {
+        let Some(Source { url, sha256 }) = self.source.clone() else {
+            return Ok(None);
+        };
+        let was = plan.release.as_ref();
+        let was = was.ok_or(Refusal::NothingFetched { plan: plan.id })?;
+        let is = Release {
+            url,
+            sha256,
+            ..was.clone()
+        };
+        Ok(Some(is).filter(|is| is != was))
+    }
+}
+
+/// Approvals are counted when a plan begins, so afterwards it brings the file that was approved and no other.
+fn check_other_file(
+    state: &State,
+    context: &Context<'_>,
+    plan: &Plan,
+    release: &Release,
+) -> Result<(), Refusal> {
+    if plan.status != Status::Pending {
+        return Err(Refusal::BegunWithOtherFile {
+            plan: plan.id,
+            version: release.version.to_string(),
+        });
+    }
+    approvals::check_maker(state, context.actor)?;
+    quarantine::check(state, release)
+}
+
+fn told(was: &Release, is: &Release) -> impl Iterator<Item = String> {
+    let (from, to) = (without_secrets(&was.url), without_secrets(&is.url));
+    let url = (was.url != is.url).then(|| format!("url {from} → {to}"));
+    let (from, to) = (was.sha256.short(), is.sha256.short());
+    let sha256 = (was.sha256 != is.sha256).then(|| format!("sha256 {from} → {to}"));
+    url.into_iter().chain(sha256)
+}
+
+fn give_times(state: &mut State, id: PlanId, deadlines: &Deadlines) {
+    for node in state.nodes.values_mut() {
+        let intent = node.intent.as_mut().filter(|intent| intent.plan == id);
+        if let Some(intent) = intent.filter(|_| node.answered.is_none()) {
+            intent.deadlines = match intent.goal {
+                Goal::Rollback { .. } => deadlines.for_rollback(),
+                _ => deadlines.clone(),
+            };
+        }
+    }
+}
+
+/// Hosts that still fetch the release give that up, and have all their time anew.
+fn fetch_anew(state: &mut State, id: PlanId) -> Result<(), Refusal> {
+    let fetches = |node: &&Node| {
+        let intent = node.intent.as_ref().filter(|_| node.is_unanswered());
+        intent.is_some_and(|intent| intent.plan == id && matches!(intent.goal, Goal::Stage { .. }))
+    };
+    let fetching = state.nodes.values().filter(fetches);
+    let fetching: Vec<NodeName> = fetching.map(|node| node.name.clone()).collect();
+    let run_ms = state.run_ms();
+    for name in fetching {
+        let plan = state.plan_mut(id)?;
+        let waits = plan.nodes.get_mut(&name);
+        // Not one that was skipped, or has failed.
+        let Some(progress) = waits.filter(|progress| progress.status.stage().is_ok()) else {
+            continue;
+        };
+        (progress.since_run_ms, plan.progressed_run_ms) = (run_ms, run_ms);
+        stage(state, id, &name)?;
+    }
+    Ok(())
+}

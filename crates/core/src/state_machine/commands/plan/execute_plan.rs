@@ -1,0 +1,104 @@
+//! Starts a pending plan; everything that refused its creation is asked again.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::digest::Digest;
+use crate::base::ids::PlanId;
+use crate::plans::approval::Approval;
+use crate::plans::plan::Status;
+use crate::plans::spec::Kind;
+use crate::state_machine::apply::Context;
+use crate::state_machine::commands::{Apply, Class, Who};
+use crate::state_machine::pending::{expire_pending, has_expired};
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::request::check_request;
+use crate::state_machine::starting::{apart, lead_to, ready_to_start, start};
+use crate::state_machine::state::{Reply, State};
+use crate::state_machine::{approvals, no_return, preconditions, restart};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExecutePlan {
+    pub plan: PlanId,
+    /// The one that was previewed.
+    pub revision: Option<u64>,
+    /// What that preview rested on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub basis: Option<Digest>,
+}
+
+impl Apply for ExecutePlan {
+    fn who(&self) -> Who<'_> {
+        Who::Client
+    }
+
+    fn class(&self) -> Class {
+        Class::Record
+    }
+
+    fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        let Self {
+            plan: id,
+            revision,
+            basis,
+        } = *self;
+        let mut plan = state.plan(id)?.clone();
+        if let Some(release) = &mut plan.release {
+            release.irreversible |=
+                no_return::is_inherited(state, release, plan.asked_nodes.as_ref());
+        }
+        if plan.executed_wall_ms.is_some() && plan.status.is_live() {
+            return Ok(Reply::Unchanged);
+        }
+        if plan.status != Status::Pending {
+            return Err(Refusal::WrongStatus {
+                plan: id,
+                status: plan.status.name().to_owned(),
+                event: "be executed".to_owned(),
+            });
+        }
+        if has_expired(&plan, state.head.clock.wall_ms) {
+            return Err(Refusal::WrongStatus {
+                plan: id,
+                status: "expired".to_owned(),
+                event: "be executed".to_owned(),
+            });
+        }
+        if let Some(given) = revision.filter(|given| *given != plan.revision) {
+            return Err(Refusal::RevisionMismatch {
+                plan: id,
+                current: plan.revision,
+                given,
+            });
+        }
+        let names = plan
+            .asked_nodes
+            .clone()
+            .unwrap_or_else(|| state.nodes.keys().cloned().collect());
+        apart(state, plan.kind, &plan.strategy, &names)?;
+        let (release, nodes) = (plan.release.as_ref(), plan.asked_nodes.as_ref());
+        preconditions::epoch_fence(state, &plan)?;
+        if basis.is_some_and(|basis| Some(basis) != preconditions::basis(state, nodes)) {
+            return Err(Refusal::PreviewOutdated);
+        }
+        check_request(state, release, nodes, &plan.strategy)?;
+        ready_to_start(state, &names)?;
+        let targets = match plan.kind {
+            Kind::Restart => restart::targets(state, &names)?,
+            Kind::Update | Kind::Drain | Kind::Rollback => BTreeMap::new(),
+        };
+        // Last: who waits for somebody else's yes should not be told no afterwards.
+        approvals::check(state, &plan)?;
+        let given: Vec<Approval> = approvals::given(state, &plan).cloned().collect();
+        let kept = state.plan_mut(id)?;
+        (kept.approvals, kept.release) = (given, plan.release);
+        expire_pending(state, context);
+        lead_to(state, id, targets)?;
+        start(state, context, id, &names)?;
+        Ok(Reply::Plan {
+            id,
+            revision: plan.revision,
+        })
+    }
+}

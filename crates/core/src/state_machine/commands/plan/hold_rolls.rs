@@ -1,0 +1,42 @@
+//! Nothing is rolled until somebody lets go of it, or its time is over.
+
+use serde::{Deserialize, Serialize};
+
+use crate::journal::fact::Fact;
+use crate::plans::hold::Hold;
+use crate::state_machine::apply::Context;
+use crate::state_machine::commands::{Apply, Class, Who};
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::state::{Reply, State};
+
+/// Typed again it holds for that long from now on. Everybody has a hold of their own.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HoldRolls {
+    pub ttl_ms: u64,
+}
+
+impl Apply for HoldRolls {
+    fn who(&self) -> Who<'_> {
+        Who::Client
+    }
+
+    fn class(&self) -> Class {
+        Class::EmergencyStop
+    }
+
+    fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        let by = state.name_of(context.actor);
+        let reason = context.reason.unwrap_or("no reason was given").to_owned();
+        let until_wall_ms = state.head.clock.wall_ms.saturating_add(self.ttl_ms);
+        let hold = Hold {
+            reason: reason.clone(),
+            until_wall_ms,
+        };
+        state.head.holds.insert(by, hold);
+        context.facts.push(Fact::RollsHeld {
+            reason,
+            until_wall_ms,
+        });
+        Ok(Reply::Done)
+    }
+}

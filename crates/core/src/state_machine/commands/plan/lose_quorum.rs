@@ -1,0 +1,37 @@
+//! Fewer databases are known to serve than the quorum needs, longer than the grace.
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::ids::{NodeName, PlanId};
+use crate::base::text::few;
+use crate::state_machine::apply::Context;
+use crate::state_machine::commands::{Apply, Who};
+use crate::state_machine::edges::stale;
+use crate::state_machine::quorum_loss::quorum_was_lost;
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::state::{Reply, State};
+
+/// Quorum loss of the second kind: databases, on the leader's evidence.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LoseQuorum {
+    pub plan: PlanId,
+    pub lost: Vec<NodeName>,
+}
+
+impl Apply for LoseQuorum {
+    fn who(&self) -> Who<'_> {
+        Who::Leader
+    }
+
+    fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        let (plan, lost) = (self.plan, &self.lost);
+        let found = state.plan(plan)?;
+        if !found.status.is_live() || found.notice_until_run_ms.is_some() {
+            return Err(stale(format!("plan {plan} is {}", found.status)));
+        }
+        let names: Vec<&str> = lost.iter().map(NodeName::as_str).collect();
+        let cause = state.stored_text().databases_unavailable(few(&names));
+        quorum_was_lost(state, context, plan, cause)?;
+        Ok(Reply::Done)
+    }
+}

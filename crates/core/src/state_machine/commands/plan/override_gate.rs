@@ -1,0 +1,57 @@
+//! A plan goes on although one gate is shut, until that is withdrawn. What keeps quorum and databases is no matter of
+//! opinion.
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::ids::PlanId;
+use crate::journal::fact::Fact;
+use crate::plans::gates::Gate;
+use crate::state_machine::apply::Context;
+use crate::state_machine::commands::{Apply, Who};
+use crate::state_machine::edges::{operator_changed, wrong};
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::state::{Reply, State};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OverrideGate {
+    pub plan: PlanId,
+    pub gate: Gate,
+    /// It is heeded again. A node in hand is finished.
+    #[serde(default)]
+    pub withdrawn: bool,
+}
+
+impl Apply for OverrideGate {
+    fn who(&self) -> Who<'_> {
+        Who::Client
+    }
+
+    fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        let Self {
+            plan: id,
+            gate,
+            withdrawn,
+        } = *self;
+        if !gate.can_be_overridden() {
+            return Err(Refusal::GateNeeded { gate });
+        }
+        let plan = state.plan(id)?;
+        if plan.status.is_final() {
+            return Err(wrong(id, &plan.status, "have a check overridden"));
+        }
+        let overridden = &mut state.plan_mut(id)?.overridden;
+        let changed = match withdrawn {
+            true => overridden.remove(&gate),
+            false => overridden.insert(gate),
+        };
+        if !changed {
+            return Ok(Reply::Unchanged);
+        }
+        context.facts.push(Fact::GateOverridden {
+            plan: id,
+            gate,
+            withdrawn,
+        });
+        operator_changed(state, id)
+    }
+}

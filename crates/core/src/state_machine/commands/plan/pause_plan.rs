@@ -1,0 +1,48 @@
+//! No node is granted while a plan is paused; those in hand are put back or finished.
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::ids::PlanId;
+use crate::journal::record::who;
+use crate::plans::plan::Status;
+use crate::state_machine::apply::Context;
+use crate::state_machine::commands;
+use crate::state_machine::commands::{Apply, Who};
+use crate::state_machine::edges::{move_plan, operator_changed};
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::state::{Reply, State};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PausePlan {
+    pub plan: PlanId,
+}
+
+impl Apply for PausePlan {
+    fn who(&self) -> Who<'_> {
+        Who::Client
+    }
+
+    fn class(&self) -> commands::Class {
+        commands::Class::EmergencyStop
+    }
+
+    fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        let id = self.plan;
+        let plan = state.plan(id)?;
+        if matches!(plan.status, Status::Paused { .. }) {
+            return Ok(Reply::Unchanged);
+        }
+        let quorum_lost = plan.notice_until_run_ms.is_some();
+        let actor = state.name_of(context.actor);
+        let detail = match context.reason {
+            Some(reason) => format!("{reason} ({})", who(&actor)),
+            None => state.stored_text().paused_by(who(&actor)),
+        };
+        move_plan(state, context, id, |plan| {
+            plan.pause(quorum_lost)?;
+            plan.detail = Some(detail);
+            Ok(())
+        })?;
+        operator_changed(state, id)
+    }
+}

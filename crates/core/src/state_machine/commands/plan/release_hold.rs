@@ -1,0 +1,48 @@
+//! Releases may be rolled again, as far as whoever says so held them up.
+
+use serde::{Deserialize, Serialize};
+
+use crate::journal::fact::Fact;
+use crate::journal::record::who;
+use crate::state_machine::apply::Context;
+use crate::state_machine::commands::{Apply, Class, Who};
+use crate::state_machine::held;
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::state::{Reply, State};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReleaseHold {
+    /// Those of others too.
+    pub all: bool,
+    /// Not one's own, but of whom lists call so.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub of: Option<String>,
+}
+
+impl Apply for ReleaseHold {
+    fn who(&self) -> Who<'_> {
+        Who::Client
+    }
+
+    fn class(&self) -> Class {
+        Class::EmergencyStop
+    }
+
+    fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        let own = state.name_of(context.actor);
+        let named = |by: &String| self.of.as_ref().map_or(*by == own, |of| who(by) == of);
+        let is_meant = |by: &String| self.all || named(by);
+        let found = held::holds(state).map(|(by, _)| by.clone());
+        let (ended, others): (Vec<String>, Vec<String>) = found.partition(is_meant);
+        if ended.is_empty() {
+            return match others.is_empty() {
+                true => Ok(Reply::Unchanged),
+                false => Err(Refusal::HeldByOthers { by: others }),
+            };
+        }
+        // What has run out is of no use to anybody.
+        state.head.holds.retain(|by, _| others.contains(by));
+        context.facts.push(Fact::HoldReleased { of: ended });
+        Ok(Reply::Done)
+    }
+}

@@ -1,0 +1,66 @@
+//! A paused plan goes on, or turns back.
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::ids::PlanId;
+use crate::plans::plan::{Direction, Status};
+use crate::state_machine::apply::Context;
+use crate::state_machine::commands::{Apply, Who};
+use crate::state_machine::edges::{move_plan, operator_changed, turn_by_hand, wrong};
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::state::{Reply, State};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ResumePlan {
+    pub plan: PlanId,
+    /// Needed after a loss of quorum: nothing but a person can tell which way is right then.
+    pub direction: Option<Direction>,
+}
+
+impl Apply for ResumePlan {
+    fn who(&self) -> Who<'_> {
+        Who::Client
+    }
+
+    fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        let Self {
+            plan: id,
+            direction,
+        } = *self;
+        let run_ms = state.run_ms();
+        let plan = state.plan(id)?;
+        let Status::Paused { of, quorum_lost } = plan.status else {
+            if plan.status.is_live() && direction.is_none() {
+                return Ok(Reply::Unchanged);
+            }
+            return Err(wrong(id, &plan.status, "be resumed"));
+        };
+        if quorum_lost && direction.is_none() && plan.can_turn() {
+            return Err(Refusal::DirectionNeeded { plan: id });
+        }
+        match (of, direction.unwrap_or(of)) {
+            (Direction::Back, Direction::Forward) => {
+                return Err(wrong(
+                    id,
+                    &plan.status,
+                    "be resumed forward once its rollback has started",
+                ));
+            }
+            (Direction::Forward, Direction::Back) => {
+                if !plan.can_turn() {
+                    return Err(wrong(id, &plan.status, "be rolled back"));
+                }
+                turn_by_hand(state, context, id)?;
+            }
+            (_, direction) => move_plan(state, context, id, |plan| {
+                plan.resume(direction)?;
+                plan.detail = None;
+                if let Some(turn) = &mut plan.turn {
+                    turn.since_run_ms = run_ms;
+                }
+                Ok(())
+            })?,
+        }
+        operator_changed(state, id)
+    }
+}

@@ -1,0 +1,215 @@
+//! Rollback by an operator: a live plan turns; a final one gets a plan of kind rollback of its own.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::ids::{NodeName, PlanId};
+use crate::base::version::Cluster;
+use crate::plans::data_policy::DataPolicy;
+use crate::plans::plan::{Direction, Plan, Scope, Status, Turn};
+use crate::plans::progress;
+use crate::plans::progress::Progress;
+use crate::plans::spec::{Binary, Kind};
+use crate::plans::strategy::{OnQuorumLoss, Strategy};
+use crate::state_machine::apply::Context;
+use crate::state_machine::commands::{Apply, Who};
+use crate::state_machine::edges::{operator_changed, turn_by_hand, wrong};
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::request::check_budget;
+use crate::state_machine::starting::{add, apart, lead_to, ready_to_start, start};
+use crate::state_machine::state::{Reply, State};
+use crate::state_machine::{commands, no_return};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RollBackPlan {
+    pub plan: PlanId,
+    /// Only these of a final plan's nodes; `None`: all of them.
+    pub nodes: Option<BTreeSet<NodeName>>,
+    #[serde(default, skip_serializing_if = "DataPolicy::is_default")]
+    pub data: DataPolicy,
+}
+
+impl Apply for RollBackPlan {
+    fn since(&self) -> Cluster {
+        self.data.since()
+    }
+
+    fn who(&self) -> Who<'_> {
+        Who::Client
+    }
+
+    fn class(&self) -> commands::Class {
+        commands::Class::EmergencyStop
+    }
+
+    fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        let (id, only) = (self.plan, self.nodes.as_ref());
+        let plan = state.plan(id)?.clone();
+        check_named(&plan, only)?;
+        let all = matches!(
+            &plan.turn,
+            Some(Turn {
+                scope: Scope::All,
+                ..
+            })
+        );
+        match plan.status {
+            Status::Pending => Err(wrong(id, &plan.status, "be rolled back")),
+            Status::RollingBack if all && self.data.is_default() => Ok(Reply::Unchanged),
+            Status::RollingBack if all => self.record_policy(state),
+            Status::Paused {
+                of: Direction::Back,
+                ..
+            } if all => Err(wrong(
+                id,
+                &plan.status,
+                "be rolled back again; resume it to continue the rollback",
+            )),
+            Status::InProgress | Status::Paused { .. } | Status::RollingBack if plan.can_turn() => {
+                turn_by_hand(state, context, id)?;
+                self.record_policy(state)
+            }
+            Status::InProgress | Status::Paused { .. } | Status::RollingBack => Err(wrong(
+                id,
+                &plan.status,
+                "be rolled back because it is not an update or a restart; cancel it instead",
+            )),
+            Status::Completed | Status::Failed | Status::RolledBack | Status::Cancelled => {
+                take_back(state, context, &plan, only, &self.data)
+            }
+        }
+    }
+}
+
+impl RollBackPlan {
+    fn record_policy(&self, state: &mut State) -> Result<Reply, Refusal> {
+        let policy = Some(self.data.clone()).filter(|data| !data.is_default());
+        state.plan_mut(self.plan)?.rollback_data = policy;
+        operator_changed(state, self.plan)
+    }
+}
+
+/// A plan that is live turns as a whole.
+fn check_named(plan: &Plan, only: Option<&BTreeSet<NodeName>>) -> Result<(), Refusal> {
+    let Some(only) = only else {
+        return Ok(());
+    };
+    if only.is_empty() {
+        return Err(Refusal::EmptyNodes);
+    }
+    if let Some(node) = only.iter().find(|name| !plan.nodes.contains_key(name)) {
+        return Err(Refusal::NotInPlan {
+            plan: plan.id,
+            node: node.clone(),
+        });
+    }
+    match plan.status.is_final() {
+        true => Ok(()),
+        false => Err(wrong(
+            plan.id,
+            &plan.status,
+            "be partially rolled back while it is active",
+        )),
+    }
+}
+
+/// Creates and starts the plan that takes a final one back.
+pub fn take_back(
+    state: &mut State,
+    context: &mut Context<'_>,
+    old: &Plan,
+    only: Option<&BTreeSet<NodeName>>,
+    data: &DataPolicy,
+) -> Result<Reply, Refusal> {
+    // It would bring the release again without anybody's approval, and without a copy of the data.
+    if let Some(update) = old.takes_back {
+        let plan = old.id;
+        return Err(Refusal::TookBack { plan, update });
+    }
+    no_return::check(state, old)?;
+    let mut targets = targets(state, old);
+    targets.retain(|name, _| only.is_none_or(|only| only.contains(name)));
+    let (id, names) = add_way_back(state, context, old, targets)?;
+    if state.head.version >= Cluster::SECOND {
+        state.plan_mut(id)?.data = Some(data.clone());
+    }
+    start(state, context, id, &names)?;
+    Ok(Reply::Plan { id, revision: 1 })
+}
+
+/// A plan of kind rollback that can be started, and its nodes.
+pub fn add_way_back(
+    state: &mut State,
+    context: &mut Context<'_>,
+    old: &Plan,
+    targets: BTreeMap<NodeName, Binary>,
+) -> Result<(PlanId, BTreeSet<NodeName>), Refusal> {
+    let names: BTreeSet<NodeName> = targets.keys().cloned().collect();
+    apart(state, Kind::Rollback, &old.strategy, &names)?;
+    if targets.is_empty() {
+        return Err(Refusal::NothingToRollBack { plan: old.id });
+    }
+    let mut strategy = Strategy {
+        deadlines: old.strategy.deadlines.for_rollback(),
+        on_quorum_loss: OnQuorumLoss::Pause,
+        allow_downgrade: true,
+        canary: 0,
+        window: None,
+        snapshot: false,
+        ..old.strategy.clone()
+    };
+    if check_budget(state, &strategy).is_err() {
+        // Of five nodes two could be down; one was removed since, and the way back must not be refused for that.
+        strategy.max_unavailable = 1;
+        strategy.min_available = None;
+    }
+    check_budget(state, &strategy)?;
+    ready_to_start(state, &names)?;
+    let id = add(
+        state,
+        context,
+        Kind::Rollback,
+        None,
+        Some(names.clone()),
+        strategy,
+    );
+    state.plan_mut(id)?.takes_back = Some(old.id);
+    lead_to(state, id, targets)?;
+    Ok((id, names))
+}
+
+/// The newest update that took a node out of service: what a person means who says "back".
+pub fn newest_update(state: &State) -> Option<&Plan> {
+    let began = |plan: &&Plan| plan.nodes.values().any(|node| node.permitted);
+    state
+        .plans
+        .values()
+        .rev()
+        .filter(|plan| plan.is_update())
+        .find(began)
+}
+
+/// The nodes that are on what the old plan put there, with where each goes back to. What counts is what runs; with
+/// nothing running, what would be started; and where neither is known, what the plan says.
+pub fn targets(state: &State, old: &Plan) -> BTreeMap<NodeName, Binary> {
+    if no_return::check(state, old).is_err() {
+        return BTreeMap::new();
+    }
+    still_on(state, old)
+}
+
+/// As [`targets`], whatever became of the data.
+pub fn still_on(state: &State, old: &Plan) -> BTreeMap<NodeName, Binary> {
+    let goes_back = |(name, progress): (&NodeName, &Progress)| {
+        let node = state.nodes.get(name)?;
+        let target = progress.rollback_target.clone()?;
+        let put_there = old.target_of(name)?;
+        let is_on_it = match node.database.digest.or(node.database.installed) {
+            Some(digest) => digest == put_there.digest,
+            None => progress.status == progress::Status::Updated,
+        };
+        (is_on_it && target.digest != put_there.digest).then(|| (name.clone(), target))
+    };
+    old.nodes.iter().filter_map(goes_back).collect()
+}

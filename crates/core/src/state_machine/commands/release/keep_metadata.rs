@@ -1,0 +1,72 @@
+//! Newer metadata of the release repository, so that every host can judge what is rolled. No version in it goes down.
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::limits::METADATA_SIZE_MAX;
+use crate::journal::fact::Fact;
+use crate::plans::spec::Release;
+use crate::releases::repository::Metadata;
+use crate::state_machine::apply::Context;
+use crate::state_machine::commands::{Apply, Who};
+use crate::state_machine::quarantine;
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::state::{Reply, State};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeepMetadata {
+    pub metadata: Metadata,
+}
+
+impl Apply for KeepMetadata {
+    fn who(&self) -> Who<'_> {
+        Who::Client
+    }
+
+    fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        let Self { metadata } = self;
+        let repository = state.repositories.get(&()).ok_or(Refusal::NoRepository)?;
+        let known = repository.metadata.versions;
+        // Whoever read it may be behind somebody who read it later.
+        if metadata.versions == known || !metadata.versions.follows(&known) {
+            return Ok(Reply::Unchanged);
+        }
+        let size = metadata.size() + repository.root.len();
+        if size > METADATA_SIZE_MAX {
+            let limit = METADATA_SIZE_MAX;
+            return Err(Refusal::MetadataTooLarge { size, limit });
+        }
+        let news = news(&repository.metadata, metadata);
+        if let Some(repository) = state.repositories.get_mut(&()) {
+            repository.metadata = metadata.clone();
+        }
+        context.facts.push(Fact::MetadataKept {
+            versions: metadata.versions,
+        });
+        context.facts.extend(news);
+        quarantine::revoke(state, context, &metadata.revoked);
+        Ok(Reply::Done)
+    }
+}
+
+/// What people should hear of newer metadata.
+pub fn news(known: &Metadata, newer: &Metadata) -> Vec<Fact> {
+    let is_new = |release: &&Release| known.offers.iter().all(|old| old.version < release.version);
+    let declared = newer
+        .offers
+        .iter()
+        .filter(is_new)
+        .map(|release| Fact::ReleaseDeclared {
+            version: release.version.to_string(),
+            sha256: release.sha256,
+        });
+    let disputed = newer
+        .disputed
+        .iter()
+        .filter(|(sha256, _)| !known.disputed.contains_key(sha256));
+    let disputed = disputed.map(|(sha256, dispute)| Fact::BuildersDisagree {
+        version: dispute.version.clone(),
+        sha256: *sha256,
+        builder: dispute.builder.clone(),
+    });
+    declared.chain(disputed).collect()
+}

@@ -1,0 +1,41 @@
+//! Somebody sent a release to a member, to roll it later by its version alone.
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::limits::UPLOADS_MAX;
+use crate::journal::fact::Fact;
+use crate::plans::spec::{Release, Uploaded};
+use crate::state_machine::apply::Context;
+use crate::state_machine::commands::{Apply, Who};
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::state::{Reply, State};
+
+/// It takes the place of an earlier upload of its version.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeepUpload {
+    pub release: Release,
+}
+
+impl Apply for KeepUpload {
+    fn who(&self) -> Who<'_> {
+        Who::Client
+    }
+
+    fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        let Self { release } = self;
+        let uploads = &mut state.uploads;
+        let number = uploads.keys().next_back().map_or(0, |newest| newest + 1);
+        uploads.retain(|known| !known.release.is(&release.version));
+        uploads.insert(Uploaded {
+            number,
+            plans_before: state.head.next_plan,
+            release: release.clone(),
+        });
+        uploads.retain(|known| known.number + UPLOADS_MAX > number);
+        context.facts.push(Fact::ReleaseUploaded {
+            version: release.version.to_string(),
+            sha256: release.sha256,
+        });
+        Ok(Reply::Done)
+    }
+}

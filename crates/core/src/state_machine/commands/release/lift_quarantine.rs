@@ -1,0 +1,41 @@
+//! A release that failed may be tried again: its host was at fault, or it was mended beside it.
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::digest::Digest;
+use crate::journal::fact::Fact;
+use crate::state_machine::apply::Context;
+use crate::state_machine::commands::{Apply, Class, Who};
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::state::{Reply, State};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LiftQuarantine {
+    pub sha256: Digest,
+}
+
+impl Apply for LiftQuarantine {
+    fn who(&self) -> Who<'_> {
+        Who::Client
+    }
+
+    fn class(&self) -> Class {
+        Class::Record
+    }
+
+    fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        let sha256 = self.sha256;
+        let known = state.quarantine.get(&sha256);
+        let known = known.ok_or(Refusal::NotQuarantined { sha256 })?;
+        let version = known.version.clone();
+        if known.is_revoked() {
+            let why = known.to_string();
+            return Err(Refusal::Revoked { version, why });
+        }
+        state.quarantine.remove(&sha256);
+        context
+            .facts
+            .push(Fact::QuarantineLifted { version, sha256 });
+        Ok(Reply::Done)
+    }
+}

@@ -1,0 +1,40 @@
+//! An operator has seen enough of a release.
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::digest::Digest;
+use crate::journal::record::who;
+use crate::releases::quarantine::{Cause, Quarantine};
+use crate::state_machine::apply::Context;
+use crate::state_machine::commands::{Apply, Who};
+use crate::state_machine::quarantine;
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::state::{Reply, State};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct QuarantineRelease {
+    pub sha256: Digest,
+    pub version: String,
+}
+
+impl Apply for QuarantineRelease {
+    fn who(&self) -> Who<'_> {
+        Who::Client
+    }
+
+    fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        let quarantine = Quarantine {
+            sha256: self.sha256,
+            version: self.version.clone(),
+            cause: Cause::Person {
+                name: who(&state.name_of(context.actor)).to_owned(),
+            },
+            reason: context.reason.unwrap_or_default().to_owned(),
+            since_wall_ms: state.head.clock.wall_ms,
+        };
+        match quarantine::put(state, context, quarantine) {
+            true => Ok(Reply::Done),
+            false => Ok(Reply::Unchanged),
+        }
+    }
+}

@@ -1,0 +1,131 @@
+//! The leader rolls the newest signed release, as an administrator allowed it: a plan like anybody's, made and begun in
+//! one entry.
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::digest::Digest;
+use crate::plans::spec::{Kind, Release};
+use crate::plans::strategy::Strategy;
+use crate::policy::{Candidate, Policy, Reason};
+use crate::releases::repository::Repository;
+use crate::state_machine::apply::Context;
+use crate::state_machine::commands::{Apply, Who};
+use crate::state_machine::edges::stale;
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::request::{check_order, check_request};
+use crate::state_machine::starting::{add, ready_to_start, start};
+use crate::state_machine::state::{Reply, State};
+use crate::state_machine::{approvals, held, no_return};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RollNewest {
+    /// Of the release that the leader saw.
+    pub sha256: Digest,
+}
+
+impl Apply for RollNewest {
+    fn who(&self) -> Who<'_> {
+        Who::Leader
+    }
+
+    fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        let due = due(state).filter(|release| release.sha256 == self.sha256);
+        let release = due.ok_or_else(|| stale("no release is due".to_owned()))?;
+        let repository = state.repositories.get(&());
+        let strategy = Strategy {
+            window: repository.and_then(|repository| repository.window.clone()),
+            ..Strategy::default()
+        };
+        check_request(state, Some(&release), None, &strategy)?;
+        let names = state.nodes.keys().cloned().collect();
+        ready_to_start(state, &names)?;
+        let id = add(state, context, Kind::Update, Some(release), None, strategy);
+        start(state, context, id, &names)?;
+        Ok(Reply::Plan { id, revision: 1 })
+    }
+}
+
+/// The newest signed release that every node can take.
+pub fn offered(state: &State) -> Option<&Release> {
+    newest_of(state, state.repositories.get(&())?)
+}
+
+fn newest_of<'a>(state: &State, repository: &'a Repository) -> Option<&'a Release> {
+    let names = state.nodes.keys().cloned().collect();
+    let mut offers = repository.offers();
+    offers.find(|release| check_order(state, release, &names).is_ok())
+}
+
+/// The newest release, and what speaks against it. `None`: there is nothing to roll, or nobody asked for it.
+pub fn against(state: &State) -> Option<(&Release, Vec<Reason>)> {
+    let repository = state.repositories.get(&())?;
+    repository.window.as_ref()?;
+    let newest = offered(state)?;
+    let reasons = reasons(state, repository, newest);
+    (!reasons.contains(&Reason::Active)).then_some((newest, reasons))
+}
+
+/// What speaks against rolling this release by itself now, as far as every member can judge.
+pub fn reasons(state: &State, repository: &Repository, release: &Release) -> Vec<Reason> {
+    let nodes = state.nodes.values();
+    let moved = nodes
+        .filter(|node| node.database.digest != Some(release.sha256))
+        .count();
+    if moved == 0 {
+        return vec![Reason::Active];
+    }
+    let policy = Policy {
+        cohorts: repository.cohorts.clone(),
+        window: repository.window.clone(),
+        approvals: approvals::are_asked_for(state).into(),
+    };
+    let (advice, strategy) = (repository.advice(release), Strategy::default());
+    let takes = policy
+        .window
+        .as_ref()
+        .map(|window| strategy.needs(window, moved, false));
+    let mut reasons = policy.reasons(&Candidate {
+        cohort: advice.and_then(|advice| advice.cohort.as_deref()),
+        not_before_unix_ms: advice.and_then(|advice| advice.not_before_wall_ms),
+        hard_fork: release.hard_fork,
+        irreversible: !release.back_up_data
+            && (release.irreversible || no_return::is_inherited(state, release, None)),
+        approvals: 0,
+        takes_ms: takes.map_or(0, |takes| takes.0),
+        now_unix_ms: state.head.clock.wall_ms,
+    });
+    let is_it = |other: Option<&Release>| other.is_some_and(|other| other.sha256 == release.sha256);
+    let planned = state
+        .plans
+        .values()
+        .rev()
+        .find(|plan| is_it(plan.release.as_ref()));
+    let request = check_request(state, Some(release), None, &strategy);
+    let of_state = [
+        (!is_it(newest_of(state, repository))).then_some(Reason::NotNewest),
+        planned.map(|plan| Reason::Planned(plan.id)),
+        state.live_plan().map(|plan| Reason::Live(plan.id)),
+        held::hold(state)
+            .err()
+            .map(|held| Reason::Held(held.detail)),
+        request.err().map(|refusal| Reason::Refused {
+            code: refusal.code(),
+            detail: refusal.to_string(),
+        }),
+    ];
+    reasons.extend(of_state.into_iter().flatten());
+    reasons
+}
+
+/// The release that only waits for its time: hosts fetch it ahead.
+pub fn awaited(state: &State) -> Option<&Release> {
+    let (newest, against) = against(state)?;
+    let passes = |reason: &Reason| matches!(reason, Reason::Outside(_) | Reason::TooEarly { .. });
+    (!against.is_empty() && against.iter().all(passes)).then_some(newest)
+}
+
+/// The release that is to be rolled by itself now. Each is tried once.
+pub fn due(state: &State) -> Option<Release> {
+    let (newest, against) = against(state)?;
+    against.is_empty().then(|| newest.clone())
+}

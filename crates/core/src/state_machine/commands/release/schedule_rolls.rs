@@ -1,0 +1,52 @@
+//! An administrator lets the newest signed release be rolled by itself, at hours that suit; or no longer.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::journal::fact::Fact;
+use crate::plans::strategy::Strategy;
+use crate::plans::window::Window;
+use crate::state_machine::apply::Context;
+use crate::state_machine::commands::{Apply, Class, Who};
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::request::check_window;
+use crate::state_machine::state::{Reply, State};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ScheduleRolls {
+    pub window: Option<Window>,
+    /// Of which releases are rolled as well that are not for everybody yet.
+    #[serde(default)]
+    pub cohorts: BTreeSet<String>,
+}
+
+impl Apply for ScheduleRolls {
+    fn who(&self) -> Who<'_> {
+        Who::Client
+    }
+
+    fn class(&self) -> Class {
+        Class::Record
+    }
+
+    fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        let repository = state.repositories.get(&()).ok_or(Refusal::NoRepository)?;
+        if repository.window == self.window && repository.cohorts == self.cohorts {
+            return Ok(Reply::Unchanged);
+        }
+        check_window(&Strategy {
+            window: self.window.clone(),
+            ..Strategy::default()
+        })?;
+        if let Some(repository) = state.repositories.get_mut(&()) {
+            repository.window = self.window.clone();
+            repository.cohorts = self.cohorts.clone();
+        }
+        context.facts.push(Fact::RollsScheduled {
+            window: self.window.clone(),
+            cohorts: self.cohorts.clone(),
+        });
+        Ok(Reply::Done)
+    }
+}

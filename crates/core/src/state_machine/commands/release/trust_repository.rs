@@ -1,0 +1,72 @@
+//! An administrator names the repository from which signed releases come, and the root by which they are judged.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::keep_metadata::news;
+use crate::base::digest::Digest;
+use crate::base::limits::METADATA_SIZE_MAX;
+use crate::journal::fact::Fact;
+use crate::releases::quarantine::Quarantine;
+use crate::releases::repository::{Metadata, Repository};
+use crate::state_machine::apply::Context;
+use crate::state_machine::commands::{Apply, Class, Who};
+use crate::state_machine::quarantine;
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::request::check_url;
+use crate::state_machine::starting::no_live_plan;
+use crate::state_machine::state::{Reply, State};
+
+/// Already read once by the member that proposes it, so with its newest metadata.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TrustRepository {
+    pub repository: Repository,
+}
+
+impl Apply for TrustRepository {
+    fn who(&self) -> Who<'_> {
+        Who::Client
+    }
+
+    fn class(&self) -> Class {
+        Class::Record
+    }
+
+    fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        let Self { repository } = self;
+        // What is being rolled was judged by what was trusted before.
+        no_live_plan(state)?;
+        check_url(state, &repository.url)?;
+        let size = repository.metadata.size() + repository.root.len();
+        if size > METADATA_SIZE_MAX {
+            let limit = METADATA_SIZE_MAX;
+            return Err(Refusal::MetadataTooLarge { size, limit });
+        }
+        let known = state.repositories.get(&());
+        let repository = Repository {
+            window: known.and_then(|known| known.window.clone()),
+            cohorts: known.map_or_else(BTreeSet::new, |known| known.cohorts.clone()),
+            ..repository.clone()
+        };
+        if known == Some(&repository) {
+            return Ok(Reply::Unchanged);
+        }
+        // An administrator's word: what an earlier one, or a member that lied, called revoked is judged anew.
+        let revoked = &repository.metadata.revoked;
+        let stays = |kept: &Quarantine| !kept.is_revoked() || revoked.contains_key(&kept.sha256);
+        state.quarantine.retain(stays);
+        state.repositories.insert(repository.clone());
+        state.head.identity_epoch += 1;
+        context.facts.push(Fact::RepositoryTrusted {
+            url: repository.url.clone(),
+            product: repository.product.clone(),
+            root: Digest::of(repository.root.as_bytes()),
+        });
+        context
+            .facts
+            .extend(news(&Metadata::default(), &repository.metadata));
+        quarantine::revoke(state, context, &repository.metadata.revoked);
+        Ok(Reply::Done)
+    }
+}

@@ -1,0 +1,40 @@
+//! A snapshot is not taken after all; whoever waited for its fence may write again.
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::ids::SnapshotId;
+use crate::snapshots::Status;
+use crate::state_machine::apply::Context;
+use crate::state_machine::commands::{Apply, Class, Who};
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::snapshots;
+use crate::state_machine::state::{Reply, State};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AbortSnapshot {
+    pub snapshot: SnapshotId,
+}
+
+impl Apply for AbortSnapshot {
+    fn who(&self) -> Who<'_> {
+        Who::Client
+    }
+
+    fn class(&self) -> Class {
+        Class::EmergencyStop
+    }
+
+    fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        let snapshot = state.snapshots.get(&self.snapshot).cloned();
+        let snapshot = snapshot.ok_or(Refusal::UnknownSnapshot {
+            snapshot: self.snapshot,
+        })?;
+        if !snapshot.is_open() {
+            return Ok(Reply::Unchanged);
+        }
+        let by = state.name_of(context.actor);
+        let why = state.stored_text().snapshot_aborted_by(by);
+        snapshots::end(state, context, &snapshot, Status::Aborted { why });
+        Ok(Reply::Done)
+    }
+}

@@ -1,0 +1,8 @@
+//! Commands for state snapshots, journal pruning and restoring a backup.
+
+pub mod abort_snapshot;
+pub mod approve_snapshot;
+pub mod note_backup;
+pub mod propose_snapshot;
+pub mod prune_journal;
+pub mod restore_records;

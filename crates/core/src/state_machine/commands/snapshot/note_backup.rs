@@ -1,0 +1,65 @@
+//! A host says that its database made the backup that a snapshot asks for, or why it did not.
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::ids::{NodeName, SnapshotId};
+use crate::base::limits::REASON_LENGTH_MAX;
+use crate::journal::fact::Fact;
+use crate::snapshots::Status;
+use crate::state_machine::apply::Context;
+use crate::state_machine::commands::{Apply, Who};
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::snapshots;
+use crate::state_machine::state::{Reply, State};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NoteBackup {
+    pub snapshot: SnapshotId,
+    pub node: NodeName,
+    /// What the database calls it.
+    pub made: Result<String, String>,
+}
+
+impl Apply for NoteBackup {
+    fn who(&self) -> Who<'_> {
+        Who::Host(&self.node)
+    }
+
+    fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        let Self {
+            snapshot,
+            node,
+            made,
+        } = self.clone();
+        let known = state.snapshots.get(&snapshot);
+        let Some(mut known) = known.filter(|known| known.awaits_backup_of(&node)).cloned() else {
+            return Ok(Reply::Unchanged);
+        };
+        let short = |text: String| text.chars().take(REASON_LENGTH_MAX).collect::<String>();
+        match made.map(short).map_err(short) {
+            Ok(backup) => {
+                known.backups.insert(node.clone(), Some(backup.clone()));
+                state.snapshots.insert(known);
+                // A plan is kept for longer than its snapshot.
+                let asked = state
+                    .live_plan_of(&node)
+                    .filter(|plan| plan.snapshot == Some(snapshot));
+                if let Some(id) = asked.map(|plan| plan.id)
+                    && let Some(progress) = state.plan_mut(id)?.nodes.get_mut(&node)
+                {
+                    progress.backup = Some(backup.clone());
+                }
+                context.facts.push(Fact::DatabaseBackedUp {
+                    snapshot,
+                    node,
+                    backup,
+                });
+            }
+            Err(why) => {
+                let why = state.stored_text().backup_failed(&node, why);
+                snapshots::end(state, context, &known, Status::Aborted { why });
+            }
+        }
+        Ok(Reply::Done)
+    }
+}

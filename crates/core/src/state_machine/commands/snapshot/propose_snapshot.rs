@@ -1,0 +1,99 @@
+//! Somebody wants to know, and to be able to prove, what the cluster's records are now.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::digest::Digest;
+use crate::base::ids::{NodeName, SnapshotId};
+use crate::base::limits::{DATABASE_BACKUP_MAX, SNAPSHOT_WAIT_MAX, SNAPSHOTS_WAITING_MAX};
+use crate::journal::fact::Fact;
+use crate::snapshots::{Snapshot, Status};
+use crate::state_machine::apply::Context;
+use crate::state_machine::commands::{Apply, Who};
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::state::{Reply, State};
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProposeSnapshot {
+    /// `None`: the next.
+    pub epoch: Option<u64>,
+    /// What the records must be.
+    pub expected: Option<Digest>,
+    /// Of these nodes: each makes a backup before the fence goes up.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub databases: BTreeSet<NodeName>,
+}
+
+impl Apply for ProposeSnapshot {
+    fn who(&self) -> Who<'_> {
+        Who::Client
+    }
+
+    fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        let proposer = state.name_of(context.actor);
+        let id = self.open(state, context, proposer)?;
+        Ok(Reply::Snapshot { id })
+    }
+}
+
+impl ProposeSnapshot {
+    pub fn open(
+        &self,
+        state: &mut State,
+        context: &mut Context<'_>,
+        proposer: String,
+    ) -> Result<SnapshotId, Refusal> {
+        let waiting = state.snapshots.open().map(|snapshot| snapshot.epoch);
+        let waiting: Vec<u64> = waiting.collect();
+        let newest = waiting
+            .iter()
+            .copied()
+            .fold(state.head.snapshot_epoch, u64::max);
+        if waiting.len() >= SNAPSHOTS_WAITING_MAX {
+            return Err(Refusal::TooManySnapshots {
+                limit: SNAPSHOTS_WAITING_MAX,
+            });
+        }
+        let epoch = self.epoch.unwrap_or_else(|| newest.saturating_add(1));
+        if epoch <= newest {
+            return Err(Refusal::OldEpoch { epoch, newest });
+        }
+        let patience = match self.databases.is_empty() {
+            true => SNAPSHOT_WAIT_MAX,
+            false => DATABASE_BACKUP_MAX,
+        };
+        state.head.next_snapshot += 1;
+        let snapshot = Snapshot {
+            id: SnapshotId(state.head.next_snapshot),
+            epoch,
+            proposer,
+            identity_epoch: state.head.identity_epoch,
+            expected: self.expected,
+            proposed_wall_ms: state.head.clock.wall_ms,
+            ended_wall_ms: None,
+            found: Default::default(),
+            signatures: Default::default(),
+            backups: self
+                .databases
+                .iter()
+                .map(|node| (node.clone(), None))
+                .collect(),
+            // It begins with this very entry where nothing is in its way.
+            status: Status::Waiting {
+                until_run_ms: state.run_ms().saturating_add(patience.0),
+            },
+        };
+        context.facts.push(Fact::SnapshotProposed {
+            snapshot: snapshot.id,
+            epoch,
+            digest: self.expected,
+            proposer: snapshot.proposer.clone(),
+        });
+        let id = snapshot.id;
+        state.snapshots.insert(snapshot);
+        state.head.snapshot_identity_epoch = state.head.identity_epoch;
+        state.head.snapshot_plan = state.head.next_plan;
+        Ok(id)
+    }
+}

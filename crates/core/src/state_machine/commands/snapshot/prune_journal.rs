@@ -1,0 +1,42 @@
+//! What somebody exported of the journal need not lie on every member any more. A snapshot's hash proves that they have all
+//! of it; the hash stays, so what follows is still chained to it.
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::digest::Digest;
+use crate::journal::fact::Fact;
+use crate::snapshots::{Snapshot, Status};
+use crate::state_machine::apply::Context;
+use crate::state_machine::commands::{Apply, Who};
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::state::{Reply, State};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PruneJournal {
+    /// The chain hash of a record in the export, with which a snapshot ended.
+    pub chain: Digest,
+}
+
+impl Apply for PruneJournal {
+    fn who(&self) -> Who<'_> {
+        Who::Client
+    }
+
+    fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        let ended_with_it = |snapshot: &Snapshot| match snapshot.status {
+            Status::Committed { chain, journal, .. } if chain == self.chain => Some(journal),
+            _ => None,
+        };
+        let through = state.snapshots.values().find_map(ended_with_it);
+        let through = through.ok_or(Refusal::NotExported)?;
+        if through <= state.head.journal.pruned {
+            return Ok(Reply::Unchanged);
+        }
+        state.head.journal.pruned = through;
+        context.facts.push(Fact::JournalPruned {
+            through,
+            chain: self.chain,
+        });
+        Ok(Reply::Done)
+    }
+}

@@ -1,0 +1,50 @@
+//! A new cluster takes over what was decided in one that was lost, from a backup: who may do what, whose releases are
+//! trusted, and which are not rolled any more.
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::base64::Base64;
+use crate::journal::fact::Fact;
+use crate::state_machine::apply::Context;
+use crate::state_machine::commands::{Apply, Class, Who};
+use crate::state_machine::records;
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::state::{Reply, State};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestoreRecords {
+    /// Whose they were.
+    pub cluster: String,
+    /// That ended with the snapshot that proves them.
+    pub epoch: u64,
+    pub rows: Vec<(String, Base64)>,
+}
+
+impl Apply for RestoreRecords {
+    fn who(&self) -> Who<'_> {
+        Who::Client
+    }
+
+    fn class(&self) -> Class {
+        Class::Record
+    }
+
+    fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        let has_own = state.head.next_plan > 0
+            || state.head.next_snapshot > 0
+            || !state.repositories.is_empty();
+        if has_own {
+            return Err(Refusal::NotNew);
+        }
+        let stored =
+            |(key, value): &(String, Base64)| (key.as_bytes().to_vec(), value.as_bytes().to_vec());
+        let rows: Vec<_> = self.rows.iter().map(stored).collect();
+        records::take_over(state, &rows).map_err(|why| Refusal::NoRecords { why })?;
+        state.head.snapshot_epoch = self.epoch;
+        context.facts.push(Fact::RecordsRestored {
+            cluster: self.cluster.clone(),
+            epoch: self.epoch,
+        });
+        Ok(Reply::Done)
+    }
+}

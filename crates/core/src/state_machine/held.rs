@@ -1,0 +1,74 @@
+//! A person has a plan wait: by a hold, or by the hours that the plan was given.
+
+use std::cmp::Reverse;
+
+use super::state::State;
+use crate::base::duration::told;
+use crate::base::text::few;
+use crate::journal::record::who;
+use crate::plans::gates::{BlockedGate, Gate};
+use crate::plans::hold::Hold;
+use crate::plans::plan::Plan;
+use crate::plans::progress::{Progress, Status};
+
+/// What leads back does not wait.
+pub fn told_to_wait(state: &State, plan: &Plan) -> Result<(), BlockedGate> {
+    match plan.leads_back() {
+        true => Ok(()),
+        false => hold(state).and_then(|()| window(state, plan)),
+    }
+}
+
+/// A node that is taken must be back when the plan's hours end.
+fn window(state: &State, plan: &Plan) -> Result<(), BlockedGate> {
+    let window = plan.strategy.window.as_ref();
+    let Some(window) = window.filter(|_| !plan.overridden.contains(&Gate::Window)) else {
+        return Ok(());
+    };
+    let now = state.head.clock.wall_ms;
+    let waits = |node: &&Progress| {
+        matches!(
+            node.status,
+            Status::Pending | Status::Staging | Status::Staged
+        )
+    };
+    // One that is granted anew waits no more, and still needs its time.
+    let left = plan.nodes.values().filter(waits).count().max(1);
+    let began = plan.cost.began_run_ms.is_some();
+    let needed = plan.strategy.needs(window, left, began).0;
+    let begins_in = told(window.begins_in_ms(now));
+    let detail = match window.left_ms(now) {
+        Some(left) if left >= needed => return Ok(()),
+        Some(left) => format!(
+            "the update window {window} (UTC) closes in {}, which is too soon; it reopens in {begins_in}",
+            told(left)
+        ),
+        None => format!("the update window {window} (UTC) opens in {begins_in}"),
+    };
+    Err(BlockedGate::new(Gate::Window, detail))
+}
+
+/// Holds whose time is not over, by whose they are.
+pub fn holds(state: &State) -> impl Iterator<Item = (&String, &Hold)> {
+    let now = state.head.clock.wall_ms;
+    let holds = state.head.holds.iter();
+    holds.filter(move |(_, hold)| hold.until_wall_ms > now)
+}
+
+/// Somebody has nothing rolled now. What leads back goes on.
+pub fn hold(state: &State) -> Result<(), BlockedGate> {
+    let mut all: Vec<_> = holds(state).collect();
+    all.sort_by_key(|(_, hold)| Reverse(hold.until_wall_ms));
+    let Some(((by, hold), others)) = all.split_first() else {
+        return Ok(());
+    };
+    let left = hold.until_wall_ms.saturating_sub(state.head.clock.wall_ms);
+    let (left, why, by) = (told(left), &hold.reason, who(by));
+    let others: Vec<&str> = others.iter().map(|(by, _)| who(by)).collect();
+    let also = match others.is_empty() {
+        true => String::new(),
+        false => format!(" (also held by {})", few(&others)),
+    };
+    let detail = format!("rolls are held by {by} for another {left}: {why}{also}");
+    Err(BlockedGate::new(Gate::Hold, detail))
+}

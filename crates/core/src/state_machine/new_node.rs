@@ -1,0 +1,54 @@
+//! The row of a node that forms or joins a cluster.
+
+use std::collections::BTreeMap;
+
+use super::state::State;
+use crate::base::digest::Digest;
+use crate::base::ids::{Generation, MemberId, NodeName};
+use crate::fleet::node::Node;
+use crate::fleet::observation::Database;
+
+/// What a host says of itself when it comes.
+pub struct Newcomer<'a> {
+    pub address: &'a str,
+    pub api: &'a str,
+    pub peer: &'a str,
+    pub zone: &'a Option<String>,
+    pub key: Option<Digest>,
+    pub watched: bool,
+}
+
+pub fn insert_node(state: &mut State, name: &NodeName, member: MemberId, newcomer: &Newcomer<'_>) {
+    let incarnation = state
+        .head
+        .cluster
+        .as_ref()
+        .map_or(1, |cluster| cluster.incarnation);
+    // A replacement under an old name starts above every generation the old host may still hold.
+    let number = state.head.applied;
+    let node = Node {
+        name: name.clone(),
+        member,
+        address: newcomer.address.to_owned(),
+        api: newcomer.api.to_owned(),
+        peer: newcomer.peer.to_owned(),
+        zone: newcomer.zone.clone(),
+        labels: BTreeMap::new(),
+        key: newcomer.key,
+        watched: newcomer.watched,
+        generation: Generation {
+            incarnation,
+            number,
+        },
+        intent: None,
+        open: Vec::new(),
+        answered: None,
+        sequence: 0,
+        database: Database::default(),
+        slot: None,
+        drifted: None,
+        accepted: None,
+        cutover: None,
+    };
+    state.nodes.insert(node);
+}

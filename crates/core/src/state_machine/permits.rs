@@ -1,0 +1,105 @@
+//! What replicated state says about a permit; asked by the leader before it appends one, and again when it is applied.
+
+use super::edges::wrong_node;
+use super::refusal::Refusal;
+use super::state::State;
+use crate::base::ids::NodeName;
+use crate::fleet::intent::{Goal, Permit, PermitKind};
+use crate::fleet::node::Node;
+use crate::plans::plan::Plan;
+use crate::plans::progress::{Progress, Status, Step};
+
+/// What replicated state says about a permit, apart from its grant's term and age.
+pub fn may_permit(state: &State, node: &Node, permit: &Permit) -> Result<(), Refusal> {
+    let name = || node.name.clone();
+    let stale = || Refusal::StaleGeneration {
+        node: name(),
+        newest: node.generation.to_string(),
+    };
+    let intent = node
+        .intent
+        .as_ref()
+        .filter(|_| permit.generation == node.generation)
+        .ok_or_else(stale)?;
+    if !intent.goal.disrupts() {
+        return Err(stale());
+    }
+    if node.answered.is_some() {
+        return Err(Refusal::PermitAnswered { node: name() });
+    }
+    if permit.kind == PermitKind::Restart && node.permitted(PermitKind::Drain).is_none() {
+        return Err(Refusal::PermitOutOfOrder { node: name() });
+    }
+    if node
+        .permitted(permit.kind)
+        .is_some_and(|had| had.attempt >= permit.attempt)
+    {
+        return Err(Refusal::PermitRepeated { node: name() });
+    }
+    let plan = state.plan(intent.plan)?;
+    let fits = |status: &Status| match intent.goal {
+        Goal::Update { .. } | Goal::Drain => matches!(status, Status::Updating { .. }),
+        _ if plan.is_rollback() => matches!(status, Status::Updating { .. }),
+        _ => matches!(status, Status::RollingBack { .. }),
+    };
+    let may = match intent.goal {
+        Goal::Update { .. } | Goal::Drain => plan.goes_forward(),
+        _ => plan.is_rollback() || plan.takes_back(&node.name),
+    };
+    if !may {
+        return Err(Refusal::PlanNotInProgress { plan: plan.id });
+    }
+    if permit.kind == PermitKind::Start && node.permitted(PermitKind::Restart).is_none() {
+        return Err(Refusal::PermitOutOfOrder { node: name() });
+    }
+    if intent.hard_fork {
+        in_step(state, plan, node, permit.kind, &intent.goal)?;
+    }
+    // A node that was skipped or has failed is no longer the plan's to disrupt.
+    match plan.nodes.get(&node.name) {
+        Some(progress) if !fits(&progress.status) => {
+            Err(wrong_node(&node.name, &progress.status, "get a permit"))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// In a hard fork nobody stops before all are drained, so that giving up costs little until then; and nobody starts while
+/// another may run what must not meet it.
+fn in_step(
+    state: &State,
+    plan: &Plan,
+    node: &Node,
+    kind: PermitKind,
+    goal: &Goal,
+) -> Result<(), Refusal> {
+    let is_drained = |status: &Status| match status {
+        Status::Updating { step } => *step >= Some(Step::Swapping),
+        status => *status == Status::Updated,
+    };
+    // Whatever ran before may run beside each other, as it did.
+    let new = match plan.takes_back {
+        Some(update) => state.plans.get(&update),
+        None => Some(plan),
+    };
+    let new = new.and_then(|update| Some(update.release.as_ref()?.sha256));
+    let starts_new = goal.wants().map(|binary| binary.digest) == new;
+    let is_behind = |(name, progress): &(&NodeName, &Progress)| match kind {
+        PermitKind::Drain => false,
+        PermitKind::Restart => {
+            matches!(goal, Goal::Update { returns: false, .. }) && !is_drained(&progress.status)
+        }
+        PermitKind::Start => {
+            let runs = state.nodes.get(*name).and_then(Node::may_run);
+            runs.is_some() && (runs == new) != starts_new
+        }
+    };
+    let mut others = plan.nodes.iter().filter(|(name, _)| **name != node.name);
+    match others.find(is_behind) {
+        None => Ok(()),
+        Some((behind, _)) => Err(Refusal::NotInStep {
+            node: node.name.clone(),
+            behind: behind.clone(),
+        }),
+    }
+}

@@ -1,0 +1,110 @@
+//! What puts a release into quarantine, and what follows: no plan begins with it, and one that brings it goes back.
+
+use std::collections::BTreeMap;
+
+use super::apply::Context;
+use super::refusal::Refusal;
+use super::state::State;
+use crate::base::digest::Digest;
+use crate::base::failure::Class;
+use crate::base::ids::PlanId;
+use crate::journal::fact::Fact;
+use crate::plans::plan::Plan;
+use crate::plans::progress::Status;
+use crate::plans::spec::Release;
+use crate::releases::quarantine::{Cause, Quarantine, Revocation};
+
+pub fn check(state: &State, release: &Release) -> Result<(), Refusal> {
+    let Some(known) = state.quarantine.get(&release.sha256) else {
+        return Ok(());
+    };
+    let (version, why) = (release.version.to_string(), known.to_string());
+    Err(match known.is_revoked() {
+        true => Refusal::Revoked { version, why },
+        false => Refusal::Quarantined { version, why },
+    })
+}
+
+/// A revocation replaces every other cause, and nothing replaces it.
+pub fn put(state: &mut State, context: &mut Context<'_>, quarantine: Quarantine) -> bool {
+    let known = state.quarantine.get(&quarantine.sha256);
+    if known.is_some_and(|known| known.is_revoked() || !quarantine.is_revoked()) {
+        return false;
+    }
+    context.facts.push(Fact::Quarantined {
+        version: quarantine.version.clone(),
+        sha256: quarantine.sha256,
+        why: state.stored_text().quarantine(&quarantine),
+    });
+    state.quarantine.insert(quarantine);
+    true
+}
+
+pub fn revoke(
+    state: &mut State,
+    context: &mut Context<'_>,
+    revoked: &BTreeMap<Digest, Revocation>,
+) {
+    for (sha256, revocation) in revoked {
+        let quarantine = Quarantine {
+            sha256: *sha256,
+            version: revocation.version.clone(),
+            cause: Cause::Revoked,
+            reason: revocation.reason.clone(),
+            since_wall_ms: state.head.clock.wall_ms,
+        };
+        put(state, context, quarantine);
+    }
+}
+
+/// An update that has just ended: a release that never got healthy somewhere is not tried again by itself, nor by
+/// somebody who does not know. To what was running before, every cluster may go back.
+pub fn after(state: &mut State, context: &mut Context<'_>, id: PlanId) {
+    let Some(plan) = state.plans.get(&id) else {
+        return;
+    };
+    let Some(release) = plan.release.as_ref().filter(|_| plan.is_update()) else {
+        return;
+    };
+    let mut targets = plan
+        .nodes
+        .values()
+        .map(|node| node.rollback_target.as_ref());
+    let ran_before = targets.any(|target| target.map(|old| old.digest) == Some(release.sha256));
+    let Some(reason) = failure(plan).filter(|_| !ran_before) else {
+        return;
+    };
+    let quarantine = Quarantine {
+        sha256: release.sha256,
+        version: release.version.to_string(),
+        cause: Cause::Failed { plan: id },
+        reason,
+        since_wall_ms: state.head.clock.wall_ms,
+    };
+    put(state, context, quarantine);
+}
+
+/// How the release itself failed: not the host, the network, a person, or the release that a node went back to.
+fn failure(plan: &Plan) -> Option<String> {
+    let is_its_own = |class: Class| {
+        matches!(
+            class,
+            Class::HealthGateFailed | Class::LauncherActivationFailed
+        )
+    };
+    let turned = plan
+        .turn
+        .as_ref()
+        .is_some_and(|turn| is_its_own(turn.class));
+    let of_node = plan
+        .nodes
+        .iter()
+        .find_map(|(name, node)| match &node.status {
+            Status::Failed { class, detail } if is_its_own(*class) => {
+                Some(format!("{name}: {detail}"))
+            }
+            _ => None,
+        });
+    let told = plan.detail.clone().filter(|_| turned);
+    told.or(of_node)
+}

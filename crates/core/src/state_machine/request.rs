@@ -1,0 +1,166 @@
+//! What is refused of a request for a plan, when it is made and again when it is executed.
+
+use std::collections::BTreeSet;
+
+use super::quarantine;
+use super::refusal::Refusal;
+use super::state::State;
+use crate::base::address::without_secrets;
+use crate::base::duration::told;
+use crate::base::ids::NodeName;
+use crate::base::limits::URL_LENGTH_MAX;
+use crate::base::numbers::majority;
+use crate::plans::origins::Origins;
+use crate::plans::spec::Release;
+use crate::plans::strategy::Strategy;
+use crate::plans::version;
+use crate::plans::window::Window;
+
+pub fn check_request(
+    state: &State,
+    release: Option<&Release>,
+    nodes: Option<&BTreeSet<NodeName>>,
+    strategy: &Strategy,
+) -> Result<(), Refusal> {
+    if let Some(release) = release {
+        check_url(state, &release.url)?;
+        quarantine::check(state, release)?;
+        if strategy.hard_fork && release.has_no_way_back() {
+            return Err(Refusal::WayBackNeeded);
+        }
+    }
+    if nodes.is_some_and(BTreeSet::is_empty) {
+        return Err(Refusal::EmptyNodes);
+    }
+    let all: BTreeSet<NodeName> = state.nodes.keys().cloned().collect();
+    let names = nodes.unwrap_or(&all);
+    let is_watched = |name: &&NodeName| state.nodes.get(name).is_some_and(|node| node.watched);
+    let watched: Vec<NodeName> = names.iter().filter(is_watched).cloned().collect();
+    if !watched.is_empty() {
+        return Err(Refusal::NotArmed { nodes: watched });
+    }
+    if let Some(release) = release {
+        check_order(state, release, names)?;
+    }
+    for name in names {
+        let node = state.node(name)?;
+        let running = node.database.version.as_deref();
+        if let (Some(release), Some(running)) = (release, running)
+            && version::is_older(&release.version, running)
+            && !strategy.allow_downgrade
+        {
+            return Err(Refusal::Downgrade {
+                node: name.clone(),
+                running: running.to_owned(),
+                asked: release.version.to_string(),
+            });
+        }
+        if let (Some(runs), Some(lies)) = (node.database.digest, node.database.installed)
+            && runs != lies
+            && !strategy.allow_drift
+        {
+            let detail = format!(
+                "{} is running, but {} is installed",
+                runs.short(),
+                lies.short()
+            );
+            return Err(Refusal::Drift {
+                node: name.clone(),
+                detail,
+            });
+        }
+    }
+    check_window(strategy)?;
+    check_budget(state, strategy)
+}
+
+/// Hours in which not even one node could be updated would have the cluster wait for ever.
+pub fn check_window(strategy: &Strategy) -> Result<(), Refusal> {
+    let takes = strategy.takes(1, &strategy.deadlines).0;
+    let is_short = |window: &&Window| window.length_ms() < takes;
+    match strategy.window.as_ref().filter(is_short) {
+        Some(window) => Err(Refusal::WindowTooShort {
+            window: window.to_string(),
+            takes: told(takes),
+        }),
+        None => Ok(()),
+    }
+}
+
+/// Some releases can only be put in place of one that is not too old.
+pub fn check_order(
+    state: &State,
+    release: &Release,
+    names: &BTreeSet<NodeName>,
+) -> Result<(), Refusal> {
+    let Some(from) = &release.upgrades_from else {
+        return Ok(());
+    };
+    for name in names {
+        let running = state.node(name)?.database.version.as_deref();
+        if let Some(running) = running.filter(|running| version::is_newer(from, running)) {
+            return Err(Refusal::TooFar {
+                node: name.clone(),
+                running: running.to_owned(),
+                asked: release.version.to_string(),
+                from: from.to_string(),
+            });
+        }
+    }
+    Ok(())
+}
+
+pub fn check_url(state: &State, url: &str) -> Result<(), Refusal> {
+    let allowed = state
+        .head
+        .cluster
+        .as_ref()
+        .map(|cluster| cluster.settings.url_allow.clone())
+        .unwrap_or_default();
+    let why = if url.len() > URL_LENGTH_MAX {
+        "it is too long".to_owned()
+    } else {
+        match Origins::parse(&allowed).and_then(|origins| origins.check(url)) {
+            Ok(_) => return Ok(()),
+            Err(not_allowed) => not_allowed.why,
+        }
+    };
+    Err(Refusal::UrlNotAllowed {
+        url: without_secrets(url).chars().take(200).collect(),
+        why,
+        allowed,
+    })
+}
+
+/// The budgets that the plan asks for, against the cluster as it is configured.
+pub fn check_budget(state: &State, strategy: &Strategy) -> Result<(), Refusal> {
+    let (nodes, down) = (state.nodes.len(), strategy.max_unavailable as usize);
+    if down == 0 {
+        return Err(Refusal::QuorumUnsafe {
+            detail: "max_unavailable is 0, so no node can be updated".to_owned(),
+        });
+    }
+    let floor = strategy.min_available_of(nodes);
+    if nodes.saturating_sub(1) < floor {
+        return Err(Refusal::QuorumUnsafe {
+            detail: format!("min_available is {floor} of {nodes} nodes, so no node can be stopped"),
+        });
+    }
+    if nodes > 1 && down >= nodes && floor == 0 && !strategy.allow_downtime {
+        return Err(Refusal::QuorumUnsafe {
+            detail: format!("all {nodes} databases could be down at once"),
+        });
+    }
+    if (nodes < 2 || floor == 0) && !strategy.allow_downtime {
+        return Err(Refusal::NoSecondNode);
+    }
+    let voters = state.head.membership.voters.len();
+    // In a larger cluster most of those that are down do not vote, and each grant sees to the voters.
+    let is_short = voters >= 3 && nodes.saturating_sub(down) < majority(voters);
+    // Only databases stop then, and all of them.
+    if is_short && !strategy.hard_fork {
+        let detail = format!("with {down} hosts down, the {voters} voters would have no majority");
+        return Err(Refusal::QuorumUnsafe { detail });
+    }
+    Ok(())
+}

@@ -1,0 +1,59 @@
+//! A restart leads every node to what it runs already.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::refusal::Refusal;
+use super::state::State;
+use crate::base::digest::Digest;
+use crate::base::ids::NodeName;
+use crate::plans::gates::{BlockedGate, Gate};
+use crate::plans::spec::{Binary, Release};
+
+/// What each of them runs; of a database that is down, what would be started.
+pub fn targets(
+    state: &State,
+    names: &BTreeSet<NodeName>,
+) -> Result<BTreeMap<NodeName, Binary>, Refusal> {
+    let mut targets = BTreeMap::new();
+    let mut blocked = Vec::new();
+    for name in names {
+        let database = &state.node(name)?.database;
+        let digest = database.digest.or(database.installed);
+        let said = |digest| {
+            database
+                .version
+                .clone()
+                .or_else(|| version_of(state, digest))
+        };
+        let binary = digest.and_then(|digest| {
+            let version = said(digest)?;
+            Some(Binary { version, digest })
+        });
+        match binary {
+            Some(binary) => drop(targets.insert(name.clone(), binary)),
+            None => {
+                let detail = format!(
+                    "the binary or version of the database on {name} is unknown, so its restart cannot be verified"
+                );
+                blocked.push(BlockedGate::new(Gate::Databases, detail));
+            }
+        }
+    }
+    match blocked.is_empty() {
+        true => Ok(targets),
+        false => Err(Refusal::NotReady { blocked }),
+    }
+}
+
+/// As a plan says that brought it, or found it there.
+pub fn version_of(state: &State, digest: Digest) -> Option<String> {
+    state.plans.values().rev().find_map(|plan| {
+        let brought = plan.release.as_ref().map(Release::binary);
+        let nodes = plan.nodes.values();
+        let found = nodes.filter_map(|node| node.rollback_target.clone());
+        let mut known = brought.into_iter().chain(found);
+        known
+            .find(|binary| binary.digest == digest)
+            .map(|binary| binary.version)
+    })
+}

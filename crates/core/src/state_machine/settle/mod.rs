@@ -1,0 +1,404 @@
+//! What follows from the state by itself after every command: a failed node turns or stops its plan, a
+//! plan with nothing left to do ends. Level-triggered: it looks at what is, not at what just happened.
+
+mod ending;
+
+pub use ending::needs_back;
+use ending::{end, in_hand};
+
+use super::apply::Context;
+use super::commands::access::replace_admin;
+use super::edges::{fail, move_node, move_plan, turn_by_itself};
+use super::refusal::Refusal;
+use super::state::State;
+use super::{data_checks, preconditions, preference, quarantine, snapshots};
+use crate::base::digest::Digest;
+use crate::base::failure::Class;
+use crate::base::ids::{NodeName, PlanId};
+use crate::base::text::few;
+use crate::fleet::node::Node;
+use crate::plans::plan::{Canary, Plan, Scope, Status, Turn};
+use crate::plans::progress::{self, Progress};
+use crate::plans::strategy::OnNodeFailure;
+
+type Step<'a> = &'a dyn Fn(&mut State, &mut Context<'_>, &Plan) -> Result<(), Refusal>;
+
+/// `host`: the entry is this host's, and so says nothing new of any other database.
+pub fn settle(state: &mut State, context: &mut Context<'_>, host: Option<&NodeName>) {
+    replace_admin::settle(state, context);
+    for id in state.live_plan_ids() {
+        settle_plan(state, context, id, host);
+    }
+    snapshots::settle(state, context);
+}
+
+fn settle_plan(state: &mut State, context: &mut Context<'_>, id: PlanId, host: Option<&NodeName>) {
+    let steps: [Step<'_>; _] = [
+        &leave_quarantined,
+        &leave_old_epoch,
+        &|state, context, plan| strayed(state, context, plan, host),
+        &|state, context, plan| react(state, context, plan, host),
+        &leave_no_half,
+        &count_retried_in,
+        &put_untouched_back,
+        &wait_after_canary,
+        &data_checks::end_rehearsal,
+        &preconditions::take_snapshot,
+        &|state, context, plan| end(state, context, plan, host),
+    ];
+    for step in steps {
+        let plan = state.plans.get(&id).filter(|plan| plan.status.is_live());
+        let Some(plan) = plan.cloned() else {
+            break;
+        };
+        // Every edge taken here was judged from the status it leaves; a wrong one changes nothing.
+        let _ = step(state, context, &plan);
+    }
+    if state
+        .plans
+        .get(&id)
+        .is_some_and(|plan| plan.status.is_final())
+    {
+        quarantine::after(state, context, id);
+        forget_stages(state, id);
+    }
+}
+
+/// Its release was revoked, or somebody put it into quarantine, while it is being rolled.
+fn leave_quarantined(
+    state: &mut State,
+    context: &mut Context<'_>,
+    plan: &Plan,
+) -> Result<(), Refusal> {
+    let release = plan.release.as_ref().filter(|_| plan.is_update());
+    let release = release.filter(|_| plan.status == Status::InProgress);
+    let Some(release) = release else {
+        return Ok(());
+    };
+    let Some(quarantine) = state.quarantine.get(&release.sha256) else {
+        return Ok(());
+    };
+    let text = state.stored_text();
+    let why = text.release_quarantined(&release.version, text.quarantine(quarantine));
+    let class = match quarantine.is_revoked() {
+        true => Class::ReleaseRevoked,
+        false => Class::ManualRollbackRequested,
+    };
+    if is_untouched(state, plan) {
+        return move_plan(state, context, plan.id, |plan| plan.fail(why));
+    }
+    if preference::is_manual(state, plan) {
+        return pause(state, context, plan.id, why);
+    }
+    let turn = Turn {
+        scope: Scope::All,
+        class,
+        since_run_ms: state.run_ms(),
+    };
+    turn_by_itself(state, context, plan.id, turn, why)
+}
+
+/// What has begun goes on: half of it is worse than either end.
+fn leave_old_epoch(
+    state: &mut State,
+    context: &mut Context<'_>,
+    plan: &Plan,
+) -> Result<(), Refusal> {
+    match preconditions::epoch_fence(state, plan) {
+        Err(Refusal::EpochFenced { made, now, .. }) if is_untouched(state, plan) => {
+            let why = state.stored_text().epoch_fenced(plan.id, made, now);
+            move_plan(state, context, plan.id, |plan| plan.fail(why))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// No node ever left its old binary: there is nothing to roll back.
+fn is_untouched(state: &State, plan: &Plan) -> bool {
+    plan.nodes.values().all(|node| !node.permitted) && in_hand(state, plan).is_none()
+}
+
+/// An updated node that runs something else by its newest report, or would when it is started: its host went back by
+/// itself while it was alone, or somebody else changed it. The plan is not done there.
+fn strayed(
+    state: &mut State,
+    context: &mut Context<'_>,
+    plan: &Plan,
+    only: Option<&NodeName>,
+) -> Result<(), Refusal> {
+    let left = |(name, node, host): (&NodeName, &Progress, &Node)| {
+        if node.status != progress::Status::Updated {
+            return None;
+        }
+        let runs = host.database.digest.or(host.database.installed)?;
+        let own = node.target.as_ref().map(|target| target.digest);
+        let strayed = runs != own.or(plan.release.as_ref().map(|release| release.sha256))?;
+        let back = node.rollback_target.as_ref().map(|back| back.digest);
+        let class = match back == Some(runs) {
+            true => Class::HealthGateFailed,
+            false => Class::VersionMismatch,
+        };
+        strayed.then(|| (name.clone(), class, runs))
+    };
+    let left: Vec<_> = match only {
+        Some(name) => {
+            let rows = plan.nodes.get(name).zip(state.nodes.get(name));
+            rows.and_then(|(node, host)| left((name, node, host)))
+                .into_iter()
+                .collect()
+        }
+        None => plan.nodes.join(&state.nodes).filter_map(left).collect(),
+    };
+    for (name, class, runs) in left {
+        let detail = state.stored_text().binary_changed(runs.short());
+        fail(state, context, plan.id, &name, class, &detail)?;
+    }
+    Ok(())
+}
+
+/// What the node's database runs by its newest report; with nothing running, what would be started.
+fn runs(state: &State, name: &NodeName) -> Option<Digest> {
+    let database = &state.nodes.get(name)?.database;
+    database.digest.or(database.installed)
+}
+
+/// A node that newly failed turns, pauses or fails the plan.
+fn react(
+    state: &mut State,
+    context: &mut Context<'_>,
+    plan: &Plan,
+    host: Option<&NodeName>,
+) -> Result<(), Refusal> {
+    let has_failed = |node: &Progress| matches!(node.status, progress::Status::Failed { .. });
+    // Had another failed before this host's entry, the plan would not go forward any more.
+    if plan.goes_forward() && host.is_some_and(|name| !plan.nodes.get(name).is_some_and(has_failed))
+    {
+        return Ok(());
+    }
+    let fresh = |name: &NodeName, node: &Progress| match &node.status {
+        progress::Status::Failed { class, detail } if !plan.takes_back(name) => {
+            Some((*class, detail.clone()))
+        }
+        _ => None,
+    };
+    let failed: Vec<(NodeName, Class, String)> = plan
+        .nodes
+        .iter()
+        .filter_map(|(name, node)| {
+            fresh(name, node).map(|(class, detail)| (name.clone(), class, detail))
+        })
+        .collect();
+    let Some((name, class, detail)) = failed.first().cloned() else {
+        return Ok(());
+    };
+    if is_untouched(state, plan) || data_checks::is_only_staging(plan) || !plan.can_turn() {
+        return move_plan(state, context, plan.id, |plan| {
+            plan.fail(format!("{name}: {detail}"))
+        });
+    }
+    if plan.notice_until_run_ms.is_some() {
+        // Everything is rolled back when the notice ends, unless an operator says no: one node's failure
+        // must not make less of it.
+        return Ok(());
+    }
+    let why = format!("{name} failed: {detail}");
+    let turn = |scope| Turn {
+        scope,
+        class,
+        since_run_ms: state.run_ms(),
+    };
+    let turn = match plan.strategy.on_node_failure {
+        OnNodeFailure::RollbackAll => turn(Scope::All),
+        OnNodeFailure::RollbackNode => turn(Scope::Nodes(
+            failed.into_iter().map(|(name, _, _)| name).collect(),
+        )),
+        OnNodeFailure::Pause if plan.status == Status::InProgress => {
+            return pause(state, context, plan.id, why);
+        }
+        // It said that its canaries are well.
+        OnNodeFailure::Pause if plan.canary == Canary::Waits => {
+            state.plan_mut(plan.id)?.detail = Some(why);
+            return Ok(());
+        }
+        OnNodeFailure::Pause => return Ok(()),
+    };
+    // A paused plan stays paused until it is resumed; what failed is rolled back then.
+    if matches!(plan.status, Status::Paused { .. }) && plan.canary != Canary::Waits {
+        return Ok(());
+    }
+    // What is on its way back goes on; it ends with a word about those that stay.
+    if plan.status == Status::RollingBack && !plan.written_since(&turn.scope).is_empty() {
+        return Ok(());
+    }
+    turn_by_itself(state, context, plan.id, turn, why)
+}
+
+fn pause(
+    state: &mut State,
+    context: &mut Context<'_>,
+    id: PlanId,
+    why: String,
+) -> Result<(), Refusal> {
+    move_plan(state, context, id, |plan| {
+        plan.pause(false)?;
+        plan.detail = Some(why);
+        Ok(())
+    })
+}
+
+/// Half of a hard fork is no place to wait: its nodes are down, or must not be reached. Whoever pauses or cancels it then,
+/// has it go back.
+fn leave_no_half(state: &mut State, context: &mut Context<'_>, plan: &Plan) -> Result<(), Refusal> {
+    let is_half = || {
+        plan.nodes.values().any(|node| {
+            let moves = matches!(
+                node.status,
+                progress::Status::Updating { .. }
+                    | progress::Status::RollingBack { .. }
+                    | progress::Status::Failed { .. }
+            );
+            moves && node.permitted
+        })
+    };
+    let stands = matches!(plan.status, Status::Paused { .. }) || plan.cancelling;
+    if !(plan.strategy.hard_fork && plan.is_update() && stands && is_half()) {
+        return Ok(());
+    }
+    let turn = Turn {
+        scope: Scope::All,
+        class: Class::ManualRollbackRequested,
+        since_run_ms: state.run_ms(),
+    };
+    let why = plan
+        .detail
+        .clone()
+        .unwrap_or_else(|| state.stored_text().hard_fork_stopped());
+    turn_by_itself(state, context, plan.id, turn, why)
+}
+
+/// A node that was about to be tried again when the plan turned, and runs the plan's binary from the first
+/// try: it goes back like any other.
+fn count_retried_in(
+    state: &mut State,
+    context: &mut Context<'_>,
+    plan: &Plan,
+) -> Result<(), Refusal> {
+    if plan.status != Status::RollingBack {
+        return Ok(());
+    }
+    let left: Vec<NodeName> = plan
+        .nodes
+        .iter()
+        .filter(|(name, node)| plan.takes_back(name) && waits_on_new(state, plan, name, node))
+        .map(|(name, _)| name.clone())
+        .collect();
+    for name in left {
+        let detail = state.stored_text().retry_superseded();
+        move_node(state, context, plan.id, &name, |status| {
+            status.fail(Class::ManualRollbackRequested, detail)
+        })?;
+    }
+    Ok(())
+}
+
+/// It waits to be tried again and runs the plan's binary from the first try, or would when it is started.
+fn waits_on_new(state: &State, plan: &Plan, name: &NodeName, node: &Progress) -> bool {
+    let waits = matches!(
+        node.status,
+        progress::Status::Pending | progress::Status::Staging | progress::Status::Staged
+    );
+    let runs = runs(state, name);
+    let new = plan.target_of(name).map(|target| target.digest);
+    let old = node.rollback_target.as_ref().map(|target| target.digest);
+    waits && node.permitted && runs == new && new != old
+}
+
+/// A failed node whose database was never touched runs its rollback target: it is back already. One that never said
+/// where it would go back to was never taken, so it is where it was, healthy or not; a slot that it holds is an earlier
+/// plan's.
+fn put_untouched_back(
+    state: &mut State,
+    context: &mut Context<'_>,
+    plan: &Plan,
+) -> Result<(), Refusal> {
+    if plan.status != Status::RollingBack {
+        return Ok(());
+    }
+    let untouched: Vec<NodeName> = plan
+        .nodes
+        .iter()
+        .filter(|(name, node)| {
+            let old = node.rollback_target.as_ref().map(|target| target.digest);
+            let host = state.nodes.get(*name);
+            let free = host.is_some_and(|host| {
+                // What is installed runs at the next start, whatever runs now.
+                let seen = [host.database.digest, host.database.installed];
+                let is_where_it_was = !node.permitted || seen == [old; 2];
+                old.is_none() || (host.slot.is_none() && is_where_it_was)
+            });
+            let failed = matches!(node.status, progress::Status::Failed { .. });
+            let healthy = host.is_some_and(|host| host.database.healthy);
+            failed && free && (healthy || old.is_none()) && plan.takes_back(name)
+        })
+        .map(|(name, _)| name.clone())
+        .collect();
+    for name in untouched {
+        move_node(state, context, plan.id, &name, |status| {
+            status.rolled_back()
+        })?;
+    }
+    Ok(())
+}
+
+/// The first nodes run the release, and a person says whether the others follow.
+fn wait_after_canary(
+    state: &mut State,
+    context: &mut Context<'_>,
+    plan: &Plan,
+) -> Result<(), Refusal> {
+    if plan.strategy.canary == 0 || plan.canary != Canary::Ahead {
+        return Ok(());
+    }
+    let is_updated = |node: &Progress| node.status == progress::Status::Updated;
+    let first = plan.nodes.iter();
+    let first = first.filter(|(_, node)| node.permitted && is_updated(node));
+    let first: Vec<&str> = first.map(|(name, _)| name.as_str()).collect();
+    let enough = first.len() >= plan.strategy.canary as usize;
+    let is_last = plan.nodes.values().all(is_updated);
+    let is_due = plan.goes_forward() && enough && !is_last;
+    if !is_due || in_hand(state, plan).is_some() {
+        return Ok(());
+    }
+    let detail = match first.as_slice() {
+        [node] => state.stored_text().canary_healthy(node),
+        nodes => state.stored_text().canaries_healthy(few(nodes)),
+    };
+    move_plan(state, context, plan.id, |plan| {
+        plan.pause(false)?;
+        plan.canary = Canary::Waits;
+        plan.detail = Some(detail);
+        Ok(())
+    })
+}
+
+/// A host stops staging for a plan that has ended; its generation stays used.
+fn forget_stages(state: &mut State, id: PlanId) {
+    let Some(plan) = state.plans.get(&id).cloned() else {
+        return;
+    };
+    for name in plan.nodes.keys() {
+        let waits = |node: &Node| {
+            node.is_unanswered()
+                && node.slot.is_none()
+                && node
+                    .intent
+                    .as_ref()
+                    .is_some_and(|intent| intent.plan == plan.id)
+        };
+        if state.nodes.get(name).is_some_and(waits)
+            && let Ok(node) = state.node_mut(name)
+        {
+            node.intent = None;
+        }
+    }
+}

@@ -1,0 +1,181 @@
+//! Where a group of nodes stands with the newest release that is to run there: what runs, and what is under way. Both are
+//! decided together, so that no answer shows one of them with what the other was before.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::state::State;
+use crate::base::ids::NodeName;
+use crate::plans::plan::{Direction, Plan, Status};
+
+/// Whether none, some or all of the nodes run the release of the latest update.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Residency {
+    LegacyOnly,
+    Coexisting,
+    TargetOnly,
+}
+
+/// Whether an update or rollback of the nodes is pending or in progress.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Transition {
+    Idle,
+    AwaitingCutover,
+    CuttingOver,
+    RollingBack,
+}
+
+/// Every edge of the transition: from, event, to. The diagram and the coverage come from here.
+#[cfg(any(test, feature = "testing"))]
+pub const EDGES: &[(&str, &str, &str)] = &[
+    ("Idle", "create", "AwaitingCutover"),
+    ("Idle", "roll_newest", "CuttingOver"),
+    ("Idle", "roll_back", "RollingBack"),
+    ("AwaitingCutover", "cancelled", "Idle"),
+    ("AwaitingCutover", "execute", "CuttingOver"),
+    ("AwaitingCutover", "roll_back", "RollingBack"),
+    ("CuttingOver", "turn", "RollingBack"),
+    ("CuttingOver", "end", "Idle"),
+    ("CuttingOver", "end", "AwaitingCutover"),
+    ("RollingBack", "end", "Idle"),
+    ("RollingBack", "end", "AwaitingCutover"),
+    ("RollingBack", "end", "CuttingOver"),
+];
+
+/// Every edge of residency × transition while it is about one update. What runs on a host may change at any time, by
+/// anybody's hand. With another update the scope is judged by another release, and begins anew.
+#[cfg(any(test, feature = "testing"))]
+#[rustfmt::skip]
+pub const PRODUCT: &[(&str, &str, &str)] = &[
+    ("LegacyOnly_AwaitingCutover", "execute", "LegacyOnly_CuttingOver"),
+    ("Coexisting_AwaitingCutover", "execute", "Coexisting_CuttingOver"),
+    ("TargetOnly_AwaitingCutover", "execute", "TargetOnly_CuttingOver"),
+    ("LegacyOnly_AwaitingCutover", "cancelled", "LegacyOnly_Idle"),
+    ("Coexisting_AwaitingCutover", "cancelled", "Coexisting_Idle"),
+    ("TargetOnly_AwaitingCutover", "cancelled", "TargetOnly_Idle"),
+    ("LegacyOnly_CuttingOver", "turn", "LegacyOnly_RollingBack"),
+    ("Coexisting_CuttingOver", "turn", "Coexisting_RollingBack"),
+    ("TargetOnly_CuttingOver", "turn", "TargetOnly_RollingBack"),
+    ("LegacyOnly_CuttingOver", "end", "LegacyOnly_Idle"),
+    ("Coexisting_CuttingOver", "end", "Coexisting_Idle"),
+    ("TargetOnly_CuttingOver", "end", "TargetOnly_Idle"),
+    ("LegacyOnly_RollingBack", "end", "LegacyOnly_Idle"),
+    ("Coexisting_RollingBack", "end", "Coexisting_Idle"),
+    ("TargetOnly_RollingBack", "end", "TargetOnly_Idle"),
+    ("LegacyOnly_Idle", "roll_back", "LegacyOnly_RollingBack"),
+    ("Coexisting_Idle", "roll_back", "Coexisting_RollingBack"),
+    ("TargetOnly_Idle", "roll_back", "TargetOnly_RollingBack"),
+    ("LegacyOnly_Idle", "report", "Coexisting_Idle"),
+    ("LegacyOnly_Idle", "report", "TargetOnly_Idle"),
+    ("Coexisting_Idle", "report", "LegacyOnly_Idle"),
+    ("Coexisting_Idle", "report", "TargetOnly_Idle"),
+    ("TargetOnly_Idle", "report", "LegacyOnly_Idle"),
+    ("TargetOnly_Idle", "report", "Coexisting_Idle"),
+    ("LegacyOnly_AwaitingCutover", "report", "Coexisting_AwaitingCutover"),
+    ("LegacyOnly_AwaitingCutover", "report", "TargetOnly_AwaitingCutover"),
+    ("Coexisting_AwaitingCutover", "report", "LegacyOnly_AwaitingCutover"),
+    ("Coexisting_AwaitingCutover", "report", "TargetOnly_AwaitingCutover"),
+    ("TargetOnly_AwaitingCutover", "report", "LegacyOnly_AwaitingCutover"),
+    ("TargetOnly_AwaitingCutover", "report", "Coexisting_AwaitingCutover"),
+    ("LegacyOnly_CuttingOver", "report", "Coexisting_CuttingOver"),
+    ("LegacyOnly_CuttingOver", "report", "TargetOnly_CuttingOver"),
+    ("Coexisting_CuttingOver", "report", "LegacyOnly_CuttingOver"),
+    ("Coexisting_CuttingOver", "report", "TargetOnly_CuttingOver"),
+    ("TargetOnly_CuttingOver", "report", "LegacyOnly_CuttingOver"),
+    ("TargetOnly_CuttingOver", "report", "Coexisting_CuttingOver"),
+    ("LegacyOnly_RollingBack", "report", "Coexisting_RollingBack"),
+    ("LegacyOnly_RollingBack", "report", "TargetOnly_RollingBack"),
+    ("Coexisting_RollingBack", "report", "LegacyOnly_RollingBack"),
+    ("Coexisting_RollingBack", "report", "TargetOnly_RollingBack"),
+    ("TargetOnly_RollingBack", "report", "LegacyOnly_RollingBack"),
+    ("TargetOnly_RollingBack", "report", "Coexisting_RollingBack"),
+];
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Standing {
+    pub residency: Residency,
+    pub transition: Transition,
+}
+
+/// Which plan says where these nodes stand, and the update whose release they are judged by. What goes back counts before
+/// what is rolled, that before what waits, and that before what is over.
+pub fn decisive<'a>(
+    state: &'a State,
+    nodes: &BTreeSet<NodeName>,
+) -> (Option<&'a Plan>, Option<&'a Plan>) {
+    let touches = |plan: &&Plan| {
+        let names = plan.asked_nodes.as_ref();
+        names.is_none_or(|names| !names.is_disjoint(nodes))
+    };
+    let urgency = |plan: &&Plan| match Transition::of(plan) {
+        Transition::Idle => 0,
+        Transition::AwaitingCutover => 1,
+        Transition::CuttingOver => 2,
+        Transition::RollingBack => 3,
+    };
+    let plans = || state.plans.values().filter(touches);
+    let brings = |plan: &&Plan| plan.is_update() || plan.leads_back();
+    let decides = plans()
+        .filter(brings)
+        .max_by_key(|plan| (urgency(plan), plan.id));
+    let own = decides.filter(|plan| plan.is_update());
+    let begun = || plans().rfind(|plan| plan.is_update() && plan.status != Status::Pending);
+    (decides, own.or_else(begun))
+}
+
+impl Standing {
+    /// As in [`PRODUCT`].
+    #[cfg(any(test, feature = "testing"))]
+    pub fn name(self) -> String {
+        format!("{:?}_{:?}", self.residency, self.transition)
+    }
+
+    pub fn of(state: &State, nodes: &BTreeSet<NodeName>) -> Self {
+        let (decides, update) = decisive(state, nodes);
+        let there = nodes.iter().filter_map(|name| state.nodes.get(name));
+        let runs = there.filter_map(|node| Some((&node.name, node.runs()?)));
+        let (on, off): (Vec<_>, Vec<_>) = runs.partition(|(name, runs)| {
+            let target = update.and_then(|plan| plan.target_of(name));
+            target.is_some_and(|target| target.digest == *runs)
+        });
+        Self {
+            residency: match (on.is_empty(), off.is_empty()) {
+                (true, _) => Residency::LegacyOnly,
+                (false, true) => Residency::TargetOnly,
+                (false, false) => Residency::Coexisting,
+            },
+            transition: decides.map_or(Transition::Idle, Transition::of),
+        }
+    }
+}
+
+impl Transition {
+    fn of(plan: &Plan) -> Self {
+        match plan.status {
+            Status::Pending => Self::AwaitingCutover,
+            _ if plan.status.is_final() => Self::Idle,
+            Status::RollingBack
+            | Status::Paused {
+                of: Direction::Back,
+                ..
+            } => Self::RollingBack,
+            _ if plan.leads_back() => Self::RollingBack,
+            _ => Self::CuttingOver,
+        }
+    }
+}
+
+impl std::fmt::Display for Transition {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::Idle => "-",
+            Self::AwaitingCutover => "plan pending",
+            Self::CuttingOver => "updating",
+            Self::RollingBack => "rolling back",
+        })
+    }
+}

@@ -1,0 +1,228 @@
+//! How a plan becomes live, for `ExecutePlan` and `RollBackPlan`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::apply::Context;
+use super::edges::{move_node, move_plan};
+use super::refusal::Refusal;
+use super::state::State;
+use super::{data_checks, preference};
+use crate::base::ids::{NodeName, PlanId};
+use crate::base::version::Cluster;
+use crate::fleet::intent::{Goal, Intent};
+use crate::fleet::node::Node;
+use crate::journal::fact::Fact;
+use crate::plans::cost::Cost;
+use crate::plans::gates::{BlockedGate, Gate};
+use crate::plans::plan::{Canary, Plan, Status};
+use crate::plans::progress::Progress;
+use crate::plans::spec::{Binary, Kind, Release};
+use crate::plans::strategy::Strategy;
+
+/// Adds a Pending plan.
+pub fn add(
+    state: &mut State,
+    context: &mut Context<'_>,
+    kind: Kind,
+    release: Option<Release>,
+    asked_nodes: Option<BTreeSet<NodeName>>,
+    strategy: Strategy,
+) -> PlanId {
+    state.head.next_plan += 1;
+    let id = PlanId(state.head.next_plan);
+    let version = release.as_ref().map(|release| release.version.to_string());
+    let is_fenced = release
+        .as_ref()
+        .is_some_and(|release| strategy.hard_fork || release.has_no_way_back());
+    let plan = Plan {
+        id,
+        kind,
+        release,
+        takes_back: None,
+        asked_nodes,
+        strategy,
+        revision: 1,
+        creator: state.name_of(context.actor),
+        created_wall_ms: state.head.clock.wall_ms,
+        created_index: context.position.index,
+        executed_wall_ms: None,
+        ended_wall_ms: None,
+        status: Status::Pending,
+        cancelling: false,
+        turn: None,
+        back_by_hand: false,
+        notice_until_run_ms: None,
+        progressed_run_ms: state.run_ms(),
+        nodes: Default::default(),
+        detail: None,
+        canary: Canary::default(),
+        until: None,
+        overridden: BTreeSet::new(),
+        cost: Cost::default(),
+        approvals: Vec::new(),
+        edits: Vec::new(),
+        past_no_return: false,
+        epoch_fence: is_fenced.then_some(state.head.identity_epoch),
+        snapshot: None,
+        data: None,
+        rollback_data: None,
+    };
+    state.plans.insert(plan);
+    context.facts.push(Fact::PlanCreated {
+        plan: id,
+        kind: Some(kind),
+        version,
+    });
+    id
+}
+
+/// Every node has a target of its own.
+pub fn lead_to(
+    state: &mut State,
+    id: PlanId,
+    targets: BTreeMap<NodeName, Binary>,
+) -> Result<(), Refusal> {
+    let run_ms = state.run_ms();
+    let plan = state.plan_mut(id)?;
+    for (name, target) in targets {
+        let progress = Progress {
+            target: Some(target),
+            ..Progress::new(run_ms)
+        };
+        plan.nodes.insert(name, progress);
+    }
+    Ok(())
+}
+
+/// Makes the plan live and gives each node its stage intent.
+pub fn start(
+    state: &mut State,
+    context: &mut Context<'_>,
+    id: PlanId,
+    names: &BTreeSet<NodeName>,
+) -> Result<(), Refusal> {
+    let (run_ms, wall_ms) = (state.run_ms(), state.head.clock.wall_ms);
+    let strategy = preference::strategy(state, state.plan(id)?);
+    let has_data_checks = state.head.version >= Cluster::SECOND;
+    move_plan(state, context, id, |plan| {
+        plan.execute()?;
+        plan.strategy = strategy;
+        if has_data_checks && plan.kind != Kind::Drain {
+            plan.data.get_or_insert_default();
+        }
+        plan.executed_wall_ms = Some(wall_ms);
+        Ok(())
+    })?;
+    for name in names {
+        let plan = state.plan_mut(id)?;
+        if !plan.nodes.contains_key(name) {
+            plan.nodes.insert(name.clone(), Progress::new(run_ms));
+        }
+        match state.plan(id)?.kind {
+            // There is nothing to fetch.
+            Kind::Drain => move_node(state, context, id, name, |status| status.staged())?,
+            Kind::Update | Kind::Restart | Kind::Rollback => stage(state, id, name)?,
+        }
+    }
+    Ok(())
+}
+
+/// Gives a node a new generation that stages the plan's binary.
+pub fn stage(state: &mut State, id: PlanId, name: &NodeName) -> Result<(), Refusal> {
+    let plan = state.plan(id)?;
+    let Some(target) = plan.target_of(name) else {
+        return Err(Refusal::Internal {
+            detail: format!("plan {id} has no target for {name}"),
+        });
+    };
+    let url = plan.release.as_ref().map(|release| release.url.clone());
+    let goal = Goal::Stage {
+        target,
+        url,
+        allow_drift: plan.strategy.allow_drift,
+        back_up_data: plan.backs_up_data(),
+    };
+    let deadlines = plan.strategy.deadlines.clone();
+    let hard_fork = plan.strategy.hard_fork;
+    let hooks = plan.strategy.hooks.clone();
+    let restore = plan.restores(name);
+    let data = data_checks::policy(plan, name, false);
+    let restart = plan.kind == Kind::Restart;
+    let node = state.node_mut(name)?;
+    if let Some(slot) = &mut node.slot {
+        slot.plan = id;
+    }
+    node.generation = node.generation.next();
+    node.intent = Some(Intent {
+        generation: node.generation,
+        plan: id,
+        goal,
+        deadlines,
+        granted: None,
+        hard_fork,
+        restart,
+        hooks,
+        restore,
+        data,
+    });
+    node.answered = None;
+    node.open.clear();
+    Ok(())
+}
+
+/// Several plans may be live where each has nodes of its own. They share the cluster's slots. Of a hard fork, and while
+/// somebody works on a host, there is none beside.
+pub fn apart(
+    state: &State,
+    kind: Kind,
+    strategy: &Strategy,
+    names: &BTreeSet<NodeName>,
+) -> Result<(), Refusal> {
+    let is_alone = |kind: Kind, strategy: &Strategy| kind == Kind::Drain || strategy.hard_fork;
+    let in_the_way = |live: &&Plan| {
+        is_alone(kind, strategy)
+            || is_alone(live.kind, &live.strategy)
+            || live.nodes.keys().any(|name| names.contains(name))
+    };
+    let live = state.live_plans().find(in_the_way);
+    live.map_or(Ok(()), |live| Err(Refusal::PlanLive { plan: live.id }))
+}
+
+pub fn no_live_plan(state: &State) -> Result<(), Refusal> {
+    state
+        .live_plan()
+        .map_or(Ok(()), |live| Err(Refusal::PlanLive { plan: live.id }))
+}
+
+/// What replicated state says against starting a plan for these nodes now, all of it.
+///
+/// A node that is out of service since an earlier plan blocks every other, and not its own way out: the release that
+/// keeps it down was on it when its plan was cancelled, its host had nothing more to do, and `rollback` was refused
+/// because of the very node that it was typed for.
+pub fn ready_to_start(state: &State, names: &BTreeSet<NodeName>) -> Result<(), Refusal> {
+    let mut blocked = Vec::new();
+    if state.head.membership.is_changing() {
+        blocked.push(BlockedGate::new(
+            Gate::Membership,
+            "a membership change is in progress",
+        ));
+    }
+    let at_rest = |node: &Node| node.answered.is_some() && node.open.is_empty();
+    let blocks = |node: &&Node| {
+        let goes_along = names.contains(&node.name) && at_rest(node);
+        let is_in_hand = state.live_plan_of(&node.name).is_some();
+        node.slot.is_some() && !goes_along && !is_in_hand
+    };
+    for node in state.nodes.values().filter(blocks) {
+        let detail = format!(
+            "{} is still out of service after an earlier plan",
+            node.name
+        );
+        blocked.push(BlockedGate::new(Gate::Slot, detail));
+    }
+    if blocked.is_empty() {
+        Ok(())
+    } else {
+        Err(Refusal::NotReady { blocked })
+    }
+}

@@ -1,0 +1,264 @@
+//! An administrator is replaced by those who approve updates, and whoever is to go has no say in it.
+
+use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair as _};
+
+use crate::access::principal::{Principal, Role};
+use crate::access::replacement::statement;
+use crate::access::token::Permission;
+use crate::base::base64::Base64;
+use crate::base::digest::Digest;
+use crate::base::ids::MemberId;
+use crate::base::limits::OBJECTION_MAX;
+use crate::journal::fact::Fact;
+use crate::state_machine::apply::apply_membership;
+use crate::state_machine::commands::{
+    AdvanceEpoch, Command, CreateToken, ReplaceAdmin, RevokeToken, RotateToken,
+};
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::state::Reply;
+use crate::state_machine::submission::Position;
+use crate::state_machine::test_log::Log;
+
+fn key(number: u8) -> Ed25519KeyPair {
+    Ed25519KeyPair::from_seed_unchecked(&[number; 32]).unwrap()
+}
+
+/// Two administrators, of whom the old one could approve as well; and three who approve.
+fn cluster() -> Log {
+    let mut log = Log::of(3);
+    let people = [
+        ("old", Role::Admin, Some(1)),
+        ("new", Role::Admin, None),
+        ("anna", Role::Approver, Some(2)),
+        ("ben", Role::Approver, Some(3)),
+        ("carl", Role::Approver, Some(4)),
+    ];
+    for (name, role, number) in people {
+        let key = number.map(|number| key(number).public_key().as_ref().to_vec().into());
+        let create = CreateToken {
+            id: name.to_owned(),
+            hash: Digest::of(name.as_bytes()),
+            grants: Permission::Role(role),
+            ttl_ms: 1_000_000,
+            key,
+        };
+        log.order(Command::CreateToken(create)).unwrap();
+    }
+    log
+}
+
+fn rotate(id: &str) -> Command {
+    Command::RotateToken(RotateToken {
+        id: id.to_owned(),
+        hash: Digest::of(b"rotated"),
+        ttl_ms: 1_000_000,
+    })
+}
+
+fn signed(log: &Log, by: u8) -> Base64 {
+    signed_for(log, by, None)
+}
+
+fn signed_for(log: &Log, by: u8, at_epoch: Option<u64>) -> Base64 {
+    let cluster = log.state.head.cluster.as_ref().unwrap();
+    let message = statement(
+        &cluster.id,
+        "old",
+        "new",
+        log.state.head.admins_replaced,
+        at_epoch,
+    );
+    key(by).sign(message.as_bytes()).as_ref().to_vec().into()
+}
+
+fn replace(log: &mut Log, signatures: Vec<Base64>) -> Result<Reply, Refusal> {
+    replace_at(log, signatures, None)
+}
+
+fn replace_at(
+    log: &mut Log,
+    signatures: Vec<Base64>,
+    at_epoch: Option<u64>,
+) -> Result<Reply, Refusal> {
+    let (old, new) = ("old".to_owned(), "new".to_owned());
+    log.order(Command::ReplaceAdmin(ReplaceAdmin {
+        old,
+        new,
+        signatures,
+        at_epoch,
+    }))
+}
+
+#[test]
+fn most_approvers_replace_an_administrator_who_has_no_say_in_it() {
+    let mut log = cluster();
+    let [own, anna, ben] = [1, 2, 3].map(|number| signed(&log, number));
+    for few in [
+        vec![anna.clone()],
+        vec![anna.clone(), anna.clone()],
+        vec![own, anna.clone()],
+    ] {
+        let refused = replace(&mut log, few);
+        let expected = Err(Refusal::TooFewSignatures {
+            old: "old".to_owned(),
+            new: "new".to_owned(),
+            needed: 2,
+            by: vec!["anna".to_owned()],
+        });
+        assert_eq!(refused, expected);
+    }
+    assert_eq!(replace(&mut log, vec![anna, ben]), Ok(Reply::Done));
+    assert!(log.state.tokens["old"].revoked && !log.state.tokens["new"].revoked);
+}
+
+/// She hears of it, and is an administrator until it is done.
+#[test]
+fn what_she_does_against_it_counts_for_nothing_and_is_undone() {
+    let mut log = cluster();
+    let signatures = vec![signed(&log, 2), signed(&log, 3)];
+    let says = |log: &mut Log, who: &str, command: Command| {
+        let (id, role) = (who.to_owned(), Role::Admin);
+        log.enter(Principal::Token { id, role }, command).unwrap();
+    };
+    let revoke = |id: &str| Command::RevokeToken(RevokeToken { id: id.to_owned() });
+    let create = |id: &str, role, number: Option<u8>| {
+        let key = number.map(|number| key(number).public_key().as_ref().to_vec().into());
+        Command::CreateToken(CreateToken {
+            id: id.to_owned(),
+            hash: Digest::of(id.as_bytes()),
+            grants: Permission::Role(role),
+            ttl_ms: 1_000_000,
+            key,
+        })
+    };
+    says(&mut log, "old", revoke("ben"));
+    says(&mut log, "old", create("friend", Role::Admin, None));
+    says(&mut log, "friend", revoke("new"));
+    for (name, number) in [("m1", 11), ("m2", 12), ("m3", 13)] {
+        says(
+            &mut log,
+            "friend",
+            create(name, Role::Approver, Some(number)),
+        );
+    }
+    let from = log.state.head.identity_epoch;
+    says(
+        &mut log,
+        "old",
+        Command::AdvanceEpoch(AdvanceEpoch { from }),
+    );
+    assert_eq!(replace(&mut log, signatures.clone()), Ok(Reply::Done));
+    let id = "ben".to_owned();
+    assert!(log.facts.contains(&Fact::TokenRestored { id }));
+    let good = log.state.tokens.values().filter(|token| !token.revoked);
+    let good: Vec<&str> = good.map(|token| token.id.as_str()).collect();
+    assert_eq!(good, ["anna", "ben", "carl", "new"]);
+    // It was for this once.
+    says(&mut log, "new", create("old", Role::Admin, None));
+    let again = replace(&mut log, signatures);
+    assert!(matches!(
+        again,
+        Err(Refusal::TooFewSignatures { by, .. }) if by.is_empty()
+    ));
+}
+
+#[test]
+fn a_later_epoch_is_waited_for_whatever_begins_it_and_however_long_that_takes() {
+    let mut log = cluster();
+    let from = log.state.head.identity_epoch;
+    let at = Some(from + 3);
+    let signatures = vec![signed_for(&log, 2, at), signed_for(&log, 3, at)];
+    for other in [None, Some(from + 4)] {
+        let refused = replace_at(&mut log, signatures.clone(), other);
+        assert!(matches!(
+            refused,
+            Err(Refusal::TooFewSignatures { by, .. }) if by.is_empty()
+        ));
+    }
+    replace_at(&mut log, signatures, at).unwrap();
+    let (id, role) = ("old".to_owned(), Role::Admin);
+    let objects = RevokeToken {
+        id: "new".to_owned(),
+    };
+    log.enter(Principal::Token { id, role }, objects.into())
+        .unwrap();
+    log.state.head.clock.wall_ms += 2 * OBJECTION_MAX.0;
+    log.order(AdvanceEpoch { from: from + 1 }.into()).unwrap();
+    let revoked = |log: &Log| ["old", "new"].map(|id| log.state.tokens[id].revoked);
+    assert_eq!(revoked(&log), [false, true]);
+
+    let position = Position {
+        index: log.state.head.applied + 1,
+        term: log.state.head.term.number,
+        leader: MemberId(1),
+    };
+    let two = [MemberId(1), MemberId(2)];
+    apply_membership(&mut log.state, position, &two, &two, false);
+    assert_eq!(Some(log.state.head.identity_epoch), at);
+    assert_eq!(revoked(&log), [true, false]);
+    assert_eq!(log.state.head.replacements, []);
+}
+
+#[test]
+fn whoever_is_to_go_takes_over_no_token_of_those_who_decide_that() {
+    let mut log = cluster();
+    let old = || Principal::Token {
+        id: "old".to_owned(),
+        role: Role::Admin,
+    };
+    let (hash, ttl_ms) = (Digest::of(b"hers"), 1_000_000);
+    for id in ["new", "anna"] {
+        let refused = Err(Refusal::TokenOfAnother { id: id.to_owned() });
+        assert_eq!(log.enter(old(), rotate(id)), refused);
+        let id = id.to_owned();
+        let revoke = RevokeToken { id: id.clone() };
+        log.enter(old(), revoke.into()).unwrap();
+        let (grants, key) = (Permission::Role(Role::Viewer), None);
+        let create = CreateToken {
+            id,
+            hash,
+            grants,
+            ttl_ms,
+            key,
+        };
+        assert_eq!(log.enter(old(), create.into()), refused);
+    }
+    log.enter(old(), rotate("old")).unwrap();
+    log.member_says(1, rotate("ben")).unwrap();
+    let signatures = vec![signed(&log, 2), signed(&log, 3)];
+    assert_eq!(replace(&mut log, signatures), Ok(Reply::Done));
+    let revoked = ["old", "new", "anna"].map(|id| log.state.tokens[&id.to_owned()].revoked);
+    assert_eq!(revoked, [true, false, false]);
+}
+
+#[test]
+fn a_token_that_she_rotated_goes_with_her_also_when_its_holder_did_so_since() {
+    let mut log = cluster();
+    let by = |id: &str| Principal::Token {
+        id: id.to_owned(),
+        role: Role::Admin,
+    };
+    let ttl_ms = 1_000_000;
+    for (id, grants) in [
+        ("ci", Permission::Role(Role::Operator)),
+        ("join", Permission::Join),
+    ] {
+        let (id, hash, key) = (id.to_owned(), Digest::of(id.as_bytes()), None);
+        let create = CreateToken {
+            id,
+            hash,
+            grants,
+            ttl_ms,
+            key,
+        };
+        log.order(create.into()).unwrap();
+    }
+    log.enter(by("old"), rotate("ci")).unwrap();
+    log.enter(by("ci"), rotate("ci")).unwrap();
+    let signatures = vec![signed(&log, 2), signed(&log, 3)];
+    assert_eq!(replace(&mut log, signatures), Ok(Reply::Done));
+    for id in ["ci", "join"] {
+        let refused = Err(Refusal::NotRotated { id: id.to_owned() });
+        assert_eq!(log.enter(by("new"), rotate(id)), refused);
+    }
+}

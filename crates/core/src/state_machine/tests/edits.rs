@@ -1,0 +1,71 @@
+//! Where a plan's release comes from is corrected.
+
+use crate::base::digest::Digest;
+use crate::base::limits::EDITS_KEPT;
+use crate::fleet::intent::Goal;
+use crate::fleet::observation::Answer;
+use crate::plans::deadlines::Deadlines;
+use crate::plans::origins::in_archive;
+use crate::plans::strategy::Strategy;
+use crate::state_machine::commands::plan::edit_plan::Source;
+use crate::state_machine::commands::{Command, EditPlan, SkipNode};
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::state::Reply;
+use crate::state_machine::test_log::{ALLOWED, Log, PLAN, name, release};
+
+pub fn edit(url: &str, sha256: Digest) -> Command {
+    Command::EditPlan(EditPlan {
+        plan: PLAN,
+        deadlines: Deadlines::default(),
+        source: Some(Source {
+            url: url.to_owned(),
+            sha256,
+        }),
+        revision: None,
+    })
+}
+
+#[test]
+fn only_hosts_that_still_fetch_begin_anew() {
+    let mut log = Log::staging(3, Strategy::default());
+    log.answer(1, Answer::Staged, false).unwrap();
+    let (plan, node) = (PLAN, name(2));
+    log.order(SkipNode { plan, node }.into()).unwrap();
+    let before = [1, 2, 3].map(|number| log.generation(number));
+    let mirror = format!("{ALLOWED}mirror");
+    log.order(edit(&mirror, release().sha256)).unwrap();
+    let after = [1, 2, 3].map(|number| log.generation(number));
+    assert_eq!(after, [before[0], before[1], before[2].next()]);
+    let goal = log.node(3).intent.clone().unwrap().goal;
+    assert!(matches!(goal, Goal::Stage { url: Some(url), .. } if url == mirror));
+    let again = log.order(edit(&mirror, release().sha256));
+    assert_eq!(again, Ok(Reply::Unchanged));
+}
+
+#[test]
+fn a_plan_that_has_begun_brings_no_other_file_and_none_from_a_forbidden_place() {
+    let mut log = Log::staging(3, Strategy::default());
+    let (known, other) = (release(), Digest::of(b"other"));
+    // All else that an archive holds may be installed with its program.
+    let archive = in_archive(&known.url, &other);
+    for command in [edit(&known.url, other), edit(&archive, known.sha256)] {
+        let refused = log.order(command);
+        assert!(matches!(refused, Err(Refusal::BegunWithOtherFile { .. })));
+    }
+    let refused = log.order(edit("https://evil.example/x", known.sha256));
+    assert!(matches!(refused, Err(Refusal::UrlNotAllowed { .. })));
+    assert_eq!(log.plan().release, Some(known));
+}
+
+#[test]
+fn the_newest_edits_are_remembered_without_what_a_query_says() {
+    let mut log = Log::staging(3, Strategy::default());
+    for number in 0..=EDITS_KEPT {
+        let url = format!("{ALLOWED}{number}?signature=hush");
+        log.order(edit(&url, release().sha256)).unwrap();
+    }
+    let plan = log.plan();
+    assert_eq!(plan.edits.len(), EDITS_KEPT);
+    assert_eq!(plan.edits.last().unwrap().revision, plan.revision);
+    assert!(!format!("{:?}", plan.edits).contains("hush"));
+}

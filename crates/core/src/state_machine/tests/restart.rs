@@ -1,0 +1,91 @@
+//! Restarts: a plan that brings nothing new.
+
+use crate::base::digest::Digest;
+use crate::fleet::observation::{Answer, Database, Report};
+use crate::plans::gates::Gate;
+use crate::plans::plan::Status;
+use crate::plans::spec::{Binary, Kind, Spec};
+use crate::plans::strategy::Strategy;
+use crate::state_machine::commands::{Command, HoldRolls, Purpose, RollBackPlan};
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::test_log::{
+    Log, PLAN, execute, healthy, name, old, release, spec, updated,
+};
+
+fn asked() -> Command {
+    Command::CreatePlan(Spec {
+        release: None,
+        ..spec(Strategy::default())
+    })
+}
+
+#[test]
+fn every_node_is_led_to_what_it_runs() {
+    let mut log = Log::of(3);
+    let other = Binary {
+        version: "1.0.1".to_owned(),
+        digest: Digest::of(b"other"),
+    };
+    log.node(3).database = healthy(other.clone());
+    log.order(asked()).unwrap();
+    log.order(execute()).unwrap();
+    assert_eq!(log.plan().kind, Kind::Restart);
+    for number in 1..=3 {
+        let rollback_target = if number == 3 { other.clone() } else { old() };
+        assert_eq!(log.progress(number).target, Some(rollback_target.clone()));
+        let report = Report::Preflight { rollback_target };
+        log.report(number, report).unwrap();
+        log.answer(number, Answer::Staged, false).unwrap();
+    }
+    log.state.head.term.handoff_failed = true;
+    for number in [2, 3, 1] {
+        log.works(number);
+        assert!(log.node(number).intent.as_ref().unwrap().restart);
+        log.answer(number, updated(), true).unwrap();
+    }
+    assert_eq!(log.status(), Status::Completed);
+    let (plan, nodes) = (PLAN, None);
+    let back = log.order(Command::RollBackPlan(RollBackPlan {
+        plan,
+        nodes,
+        data: Default::default(),
+    }));
+    assert_eq!(back, Err(Refusal::NothingToRollBack { plan: PLAN }));
+}
+
+#[test]
+fn a_database_that_does_not_say_what_it_runs_is_named() {
+    let mut log = Log::of(3);
+    let silent = Database {
+        version: None,
+        healthy: false,
+        ..healthy(release().binary())
+    };
+    log.node(2).database = silent;
+    log.order(asked()).unwrap();
+    let refused = log.order(execute());
+    let is_named = |refusal: &Refusal| match refusal {
+        Refusal::NotReady { blocked } => blocked[0].detail.contains(name(2).as_str()),
+        _ => false,
+    };
+    assert!(refused.as_ref().is_err_and(is_named), "{refused:?}");
+    assert_eq!(log.status(), Status::Pending);
+}
+
+/// Whoever has nothing rolled wants every node to stay as it is.
+#[test]
+fn a_hold_also_stops_a_restart() {
+    let mut log = Log::of(3);
+    log.order(asked()).unwrap();
+    log.order(execute()).unwrap();
+    for number in 1..=3 {
+        let rollback_target = old();
+        let report = Report::Preflight { rollback_target };
+        log.report(number, report).unwrap();
+        log.answer(number, Answer::Staged, false).unwrap();
+    }
+    let hold = HoldRolls { ttl_ms: 60_000 };
+    log.order(Command::HoldRolls(hold)).unwrap();
+    let grant = log.grant(2, Purpose::Update, &[]);
+    assert_eq!(log.shut(grant), Some(Gate::Hold));
+}

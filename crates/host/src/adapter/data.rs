@@ -1,0 +1,78 @@
+//! What each adapter can tell about the database's data.
+
+use std::path::Path;
+
+use aegis_updates_core::base::digest::Digest;
+
+use super::Adapter;
+use super::aegis::inventory as aegis;
+use crate::inventory::{Inventory, Items};
+
+/// The only model that Aegis replicates.
+pub const REPLICATED_MODEL: &str = "sql";
+
+impl Adapter {
+    /// Counts every model. A model that cannot be counted carries the reason.
+    pub async fn inventory(&self) -> Inventory {
+        match self {
+            Self::Aegis(aegis) => aegis.inventory().await,
+            Self::Http(http) => http.inventory().await,
+        }
+    }
+
+    /// Returns what the inventory leaves out, or why there is none. Cheap enough for a preview.
+    pub async fn inventory_limits(&self) -> Result<Option<&'static str>, String> {
+        match self {
+            Self::Aegis(server) => server.probe_inventory().await.map(|()| Some(aegis::LIMITS)),
+            Self::Http(http) if http.counters().is_empty() => {
+                Err("`database.http.inventory` is not configured".to_owned())
+            }
+            Self::Http(_) => Ok(None),
+        }
+    }
+
+    /// Hashes a model's records, regardless of their order and file format.
+    pub async fn content_digest(&self, model: &str, data_dir: &Path) -> Result<Digest, String> {
+        match self {
+            Self::Aegis(aegis) => aegis.content_digest(model, data_dir).await,
+            Self::Http(_) => Err(
+                "the http adapter can count records but cannot compare their content".to_owned(),
+            ),
+        }
+    }
+
+    /// Returns the paths in the data directory that a rollback restores for this model.
+    pub fn model_files(&self, model: &str) -> Vec<String> {
+        match self {
+            Self::Aegis(_) => aegis::model_files(model)
+                .iter()
+                .map(ToString::to_string)
+                .collect(),
+            Self::Http(http) => http
+                .counters()
+                .get(model)
+                .map(|counter| counter.files.clone())
+                .unwrap_or_default(),
+        }
+    }
+
+    /// Whether peers send this node writes that it misses while it is down.
+    pub async fn accepts_replication(&self) -> bool {
+        match self {
+            Self::Aegis(aegis) => aegis.accepts_replication().await,
+            Self::Http(_) => false,
+        }
+    }
+
+    /// Returns the row counts of the replicated tables on the node at `address`.
+    pub async fn row_counts(&self, address: &str) -> Option<Items> {
+        match self {
+            Self::Aegis(aegis) => aegis.tables(address).await.ok(),
+            Self::Http(_) => None,
+        }
+    }
+
+    pub const fn is_in_memory_without_data_dir(&self) -> bool {
+        matches!(self, Self::Aegis(_))
+    }
+}

@@ -1,0 +1,37 @@
+//! What can go wrong in talking to a database.
+
+use std::path::PathBuf;
+
+use aegis_updates_http_client::cause;
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("failed to create the HTTP client for the database")]
+    Client(#[source] reqwest::Error),
+    #[error("{url} {}", silence(.source))]
+    NoAnswer { url: String, source: reqwest::Error },
+    #[error("{url} returned HTTP status {status}")]
+    UnexpectedStatus { url: String, status: u16 },
+    #[error("invalid response from {url}: {why}")]
+    NotUnderstood { url: String, why: String },
+    /// Answered 200, and said no in the body.
+    #[error("{url} rejected the request: {message}")]
+    SaidNo { url: String, message: String },
+    #[error(
+        "{url} rejected the login with HTTP status {status}; check the configured database credentials"
+    )]
+    LoginRefused { url: String, status: u16 },
+    #[error("the database credentials file {} {why}", .path.display())]
+    Credentials { path: PathBuf, why: String },
+    #[error("the setting `{setting}` {why}")]
+    BadSetting { setting: &'static str, why: String },
+    #[error("adapter_cannot: this database cannot {what}")]
+    AdapterCannot { what: &'static str },
+}
+
+fn silence(source: &reqwest::Error) -> String {
+    match source.is_timeout() {
+        true => "timed out".to_owned(),
+        false => format!("is unreachable: {}", cause(source)),
+    }
+}

@@ -1,0 +1,244 @@
+//! Any database with an HTTP interface, by URLs from the host's configuration. What has no URL is not done.
+
+mod counter;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::Duration;
+
+use aegis_updates_core::base::address::without_secrets;
+use aegis_updates_core::base::limits::DATABASE_BACKUP_MAX;
+use aegis_updates_http_client::Trust;
+use reqwest::{Client, Method};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+pub use self::counter::Counter;
+use super::call::{self, Answer};
+use super::{Error, Flush, HealthSample};
+use crate::inventory::{Count, Inventory};
+
+/// One URL to call, and which answers mean yes.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Endpoint {
+    pub url: String,
+    #[serde(default = "get")]
+    pub method: String,
+    #[serde(default = "ok")]
+    pub statuses: Vec<u16>,
+}
+
+fn get() -> String {
+    "GET".to_owned()
+}
+
+fn ok() -> Vec<u16> {
+    vec![200]
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Settings {
+    pub health: Endpoint,
+    /// Where the version stands in the JSON of the health answer (RFC 6901), as in `/version`.
+    pub version_pointer: String,
+    pub drain: Option<Endpoint>,
+    pub undrain: Option<Endpoint>,
+    /// Absent: stopping is the flush.
+    pub flush: Option<Endpoint>,
+    pub safe_to_stop: Option<Endpoint>,
+    /// Has the database keep its sessions for the process after it.
+    pub delegate: Option<Endpoint>,
+    /// Has it make a backup, and answers when that is complete: with its name as `id` or `backup.id`, if it has one.
+    pub backup: Option<Endpoint>,
+    pub probe_arguments: Vec<String>,
+    pub inventory: BTreeMap<String, Counter>,
+    pub timeout: Duration,
+}
+
+#[derive(Debug)]
+pub struct Http {
+    settings: Settings,
+    client: Client,
+}
+
+impl Http {
+    pub fn new(settings: Settings) -> Result<Self, Error> {
+        if !settings.version_pointer.starts_with('/') {
+            return Err(Error::BadSetting {
+                setting: "version_pointer",
+                why: "must start with a slash, such as `/version`".to_owned(),
+            });
+        }
+        let optional = [
+            &settings.drain,
+            &settings.undrain,
+            &settings.flush,
+            &settings.safe_to_stop,
+            &settings.delegate,
+            &settings.backup,
+        ];
+        for endpoint in optional.into_iter().flatten().chain([&settings.health]) {
+            endpoint.check()?;
+        }
+        for (model, counter) in &settings.inventory {
+            counter.check(model)?;
+        }
+        let client = call::client(settings.timeout, Trust::Nobody)?;
+        Ok(Self { settings, client })
+    }
+
+    pub fn probe_arguments(&self) -> &[String] {
+        &self.settings.probe_arguments
+    }
+
+    /// Healthy needs an expected status, JSON, and a version in it.
+    pub async fn health(&self) -> HealthSample {
+        match self.expected(&self.settings.health).await {
+            Ok(answer) => self.read_version(&answer),
+            Err(error) => HealthSample::sick(error.to_string()),
+        }
+    }
+
+    pub const fn counters(&self) -> &BTreeMap<String, Counter> {
+        &self.settings.inventory
+    }
+
+    pub async fn inventory(&self) -> Inventory {
+        let mut inventory = Inventory::default();
+        for (model, counter) in self.counters() {
+            let response = self.expected(&counter.endpoint()).await;
+            let count = match response.and_then(|response| response.json()) {
+                Ok(body) => counter.read(model, &body),
+                Err(error) => Some(Count::Unknown(error.to_string())),
+            };
+            let missing =
+                || Count::Unknown(format!("the response has no count at {}", counter.pointer));
+            inventory
+                .0
+                .insert(model.clone(), count.unwrap_or_else(missing));
+        }
+        inventory
+    }
+
+    pub async fn safe_to_stop(&self) -> Result<(), String> {
+        match &self.settings.safe_to_stop {
+            Some(endpoint) => match self.expected(endpoint).await {
+                Ok(_) => Ok(()),
+                Err(error) => Err(error.to_string()),
+            },
+            None => Ok(()),
+        }
+    }
+
+    pub async fn drain(&self) -> Result<(), Error> {
+        self.call_if_there(&self.settings.drain).await
+    }
+
+    pub async fn undrain(&self) -> Result<(), Error> {
+        self.call_if_there(&self.settings.undrain).await
+    }
+
+    pub const fn can_delegate(&self) -> bool {
+        self.settings.delegate.is_some()
+    }
+
+    pub async fn delegate(&self) -> Result<(), Error> {
+        self.call_if_there(&self.settings.delegate).await
+    }
+
+    pub async fn back_up(&self) -> Result<String, Error> {
+        let endpoint = self.settings.backup.as_ref().ok_or(Error::AdapterCannot {
+            what: "create a backup; set `database.http.backup` to its backup endpoint",
+        })?;
+        let answer = self
+            .expected_within(endpoint, DATABASE_BACKUP_MAX.as_duration())
+            .await?;
+        let said = answer.json().unwrap_or_default();
+        let mut names = ["/id", "/backup/id"].into_iter();
+        let name = names.find_map(|pointer| said.pointer(pointer)?.as_str());
+        Ok(name.unwrap_or("unnamed").to_owned())
+    }
+
+    pub async fn flush(&self) -> Result<Flush, Error> {
+        match &self.settings.flush {
+            Some(endpoint) => self.expected(endpoint).await.map(|_| Flush::Done),
+            None => Ok(Flush::ByStop),
+        }
+    }
+
+    fn read_version(&self, answer: &Answer) -> HealthSample {
+        let body = match answer.json() {
+            Ok(body) => body,
+            Err(error) => return HealthSample::sick(error.to_string()),
+        };
+        let pointer = &self.settings.version_pointer;
+        match body.pointer(pointer).and_then(Value::as_str) {
+            Some(version) => HealthSample {
+                healthy: true,
+                version: Some(version.to_owned()),
+                detail: "healthy".to_owned(),
+            },
+            None => HealthSample::sick(format!("the response has no version string at {pointer}")),
+        }
+    }
+
+    async fn call_if_there(&self, endpoint: &Option<Endpoint>) -> Result<(), Error> {
+        match endpoint {
+            Some(endpoint) => self.expected(endpoint).await.map(drop),
+            None => Ok(()),
+        }
+    }
+
+    async fn expected(&self, endpoint: &Endpoint) -> Result<Answer, Error> {
+        self.expected_within(endpoint, self.settings.timeout).await
+    }
+
+    async fn expected_within(
+        &self,
+        endpoint: &Endpoint,
+        timeout: Duration,
+    ) -> Result<Answer, Error> {
+        let request = self.client.request(endpoint.method()?, &endpoint.url);
+        let url = without_secrets(&endpoint.url);
+        let answer = call::send(request.timeout(timeout), &url).await?;
+        if endpoint.statuses.contains(&answer.status.as_u16()) {
+            return Ok(answer);
+        }
+        Err(Error::UnexpectedStatus {
+            url,
+            status: answer.status.as_u16(),
+        })
+    }
+}
+
+impl fmt::Debug for Endpoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&without_secrets(&self.url))
+    }
+}
+
+impl Endpoint {
+    fn method(&self) -> Result<Method, Error> {
+        self.method.parse().map_err(|_| Error::BadSetting {
+            setting: "method",
+            why: format!("is not a valid HTTP method: {}", self.method),
+        })
+    }
+
+    fn check(&self) -> Result<(), Error> {
+        self.method()?;
+        let url = url::Url::parse(&self.url).ok();
+        let http = url.is_some_and(|url| matches!(url.scheme(), "http" | "https"));
+        if !http || self.statuses.is_empty() {
+            return Err(Error::BadSetting {
+                setting: "url",
+                why: format!(
+                    "must be an HTTP or HTTPS URL with at least one expected status (found {self:?})"
+                ),
+            });
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,207 @@
+//! Counts and hashes a JSON response while it streams in, so memory does not grow with the data.
+//!
+//! Aegis lists records in hash-map order, which changes at every start. The digest therefore
+//! ignores the order of object fields and of the outermost array on each path.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::io::{self, BufReader, Read};
+
+use aegis_updates_core::base::digest::Digest;
+use axum::body::Bytes;
+use serde::de::{DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
+use tokio::runtime::Handle;
+
+/// The digest of a JSON value, and its length if it is an array.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Summary {
+    pub digest: Digest,
+    pub length: Option<u64>,
+    pub number: Option<u64>,
+}
+
+/// Summarizes each field of the response's top-level object.
+pub async fn of_response(response: reqwest::Response) -> Result<BTreeMap<String, Summary>, String> {
+    let body = BlockingBody {
+        response,
+        runtime: Handle::current(),
+        chunk: Bytes::new(),
+    };
+    let summarized = tokio::task::spawn_blocking(move || of_reader(BufReader::new(body)));
+    summarized.await.map_err(|error| error.to_string())?
+}
+
+fn of_reader(reader: impl Read) -> Result<BTreeMap<String, Summary>, String> {
+    let mut parser = serde_json::Deserializer::from_reader(reader);
+    // The parser's own message could quote a stored value.
+    let fields = parser.deserialize_map(TopLevel);
+    fields.map_err(|_| "the response is incomplete or not a JSON object".to_owned())
+}
+
+/// Combines digests so that their order does not matter.
+#[derive(Default)]
+pub struct Unordered([u8; 32]);
+
+impl Unordered {
+    pub fn add(&mut self, name: &str, digest: Digest) {
+        let named = Digest::of(&[digest.as_bytes(), name.as_bytes()].concat());
+        let mut carry = 0;
+        for (sum, byte) in self.0.iter_mut().zip(named.as_bytes()) {
+            [*sum, carry] = (u16::from(*sum) + u16::from(*byte) + u16::from(carry)).to_le_bytes();
+        }
+    }
+
+    pub const fn digest(&self) -> Digest {
+        Digest::from_bytes(self.0)
+    }
+}
+
+struct BlockingBody {
+    response: reqwest::Response,
+    runtime: Handle,
+    chunk: Bytes,
+}
+
+impl Read for BlockingBody {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.chunk.is_empty() {
+            let next = self.runtime.block_on(self.response.chunk());
+            match next.map_err(io::Error::other)? {
+                Some(chunk) => self.chunk = chunk,
+                None => return Ok(0),
+            }
+        }
+        let length = self.chunk.len().min(buffer.len());
+        self.chunk.split_to(length).as_ref().read(buffer)
+    }
+}
+
+struct TopLevel;
+
+impl<'de> Visitor<'de> for TopLevel {
+    type Value = BTreeMap<String, Summary>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
+        let mut fields = BTreeMap::new();
+        while let Some(name) = map.next_key()? {
+            fields.insert(name, map.next_value_seed(Nested { in_array: false })?);
+        }
+        Ok(fields)
+    }
+}
+
+#[derive(Clone, Copy)]
+struct Nested {
+    in_array: bool,
+}
+
+fn leaf(kind: u8, bytes: &[u8]) -> Summary {
+    Summary {
+        digest: Digest::of(&[&[kind], bytes].concat()),
+        length: None,
+        number: None,
+    }
+}
+
+impl<'de> DeserializeSeed<'de> for Nested {
+    type Value = Summary;
+
+    fn deserialize<D: Deserializer<'de>>(self, parser: D) -> Result<Summary, D::Error> {
+        parser.deserialize_any(self)
+    }
+}
+
+impl<'de> Visitor<'de> for Nested {
+    type Value = Summary;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("any JSON value")
+    }
+
+    fn visit_unit<E>(self) -> Result<Summary, E> {
+        Ok(leaf(b'0', &[]))
+    }
+
+    fn visit_bool<E>(self, value: bool) -> Result<Summary, E> {
+        Ok(leaf(b'b', &[u8::from(value)]))
+    }
+
+    fn visit_u64<E>(self, value: u64) -> Result<Summary, E> {
+        Ok(Summary {
+            number: Some(value),
+            ..leaf(b'u', &value.to_le_bytes())
+        })
+    }
+
+    fn visit_i64<E>(self, value: i64) -> Result<Summary, E> {
+        Ok(leaf(b'i', &value.to_le_bytes()))
+    }
+
+    fn visit_f64<E>(self, value: f64) -> Result<Summary, E> {
+        Ok(leaf(b'f', &value.to_le_bytes()))
+    }
+
+    fn visit_str<E>(self, value: &str) -> Result<Summary, E> {
+        Ok(leaf(b's', value.as_bytes()))
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut elements: A) -> Result<Summary, A::Error> {
+        let (mut sum, mut length) = (Unordered::default(), 0_u64);
+        while let Some(element) = elements.next_element_seed(Self { in_array: true })? {
+            let position = self.in_array.then(|| length.to_string());
+            sum.add(&position.unwrap_or_default(), element.digest);
+            length += 1;
+        }
+        Ok(Summary {
+            length: Some(length),
+            ..leaf(b'[', sum.digest().as_bytes())
+        })
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Summary, A::Error> {
+        let mut sum = Unordered::default();
+        while let Some(name) = map.next_key::<String>()? {
+            sum.add(&name, map.next_value_seed(self)?.digest);
+        }
+        Ok(leaf(b'{', sum.digest().as_bytes()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn records(json: &str) -> Summary {
+        of_reader(format!(r#"{{"records":{json}}}"#).as_bytes()).unwrap()["records"]
+    }
+
+    #[test]
+    fn digest_ignores_record_order_and_nothing_else() {
+        let original = records(r#"[{"id":1,"v":[1,2]},{"id":2,"v":"a"}]"#);
+        assert_eq!(original.length, Some(2));
+        assert_eq!(
+            original,
+            records(r#"[{"v":"a","id":2},{"id":1,"v":[1,2]}]"#)
+        );
+        for changed in [
+            r#"[{"id":1,"v":[2,1]},{"id":2,"v":"a"}]"#,
+            r#"[{"id":2,"v":[1,2]},{"id":1,"v":"a"}]"#,
+            r#"[{"id":1,"v":[1,2]},{"id":2,"v":"b"}]"#,
+        ] {
+            assert_ne!(original.digest, records(changed).digest, "{changed}");
+        }
+    }
+
+    #[test]
+    fn parse_error_does_not_quote_the_response() {
+        assert!(
+            !of_reader(&br#""secret""#[..])
+                .unwrap_err()
+                .contains("secret")
+        );
+    }
+}

@@ -1,0 +1,112 @@
+//! All of an archive as files: what it says of names, links and devices is followed inside one directory, or refused.
+
+#[cfg(test)]
+mod tests;
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, BufReader, Read, Seek, SeekFrom};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Component, Path};
+
+use zip::ZipArchive;
+
+use super::{Bounded, CHUNK, Kind, forbidden, kind, plain_tar};
+use crate::binary::Fault;
+use crate::binary::fetch::source::RELEASE_MAX;
+use crate::binary::install::copy::Steady;
+use crate::files;
+
+/// Into an empty directory.
+pub fn extract(archive: &File, directory: &Path) -> io::Result<()> {
+    let mut file = archive;
+    file.seek(SeekFrom::Start(0))?;
+    let reader = BufReader::with_capacity(CHUNK, file);
+    match kind(archive) {
+        None => Err(forbidden(
+            Fault::Damaged,
+            "unrecognized archive format".to_owned(),
+        )),
+        Some(Kind::Zip) => zip(ZipArchive::new(reader)?, directory),
+        Some(packed) => tar(&mut plain_tar(packed, reader)?, directory),
+    }
+}
+
+fn zip<R: Read + Seek>(mut zip: ZipArchive<R>, directory: &Path) -> io::Result<()> {
+    let mut left = RELEASE_MAX;
+    for index in 0..zip.len() {
+        let mut file = zip.by_index(index)?;
+        let name = file.name()?.into_owned();
+        if file.is_symlink() {
+            let why =
+                format!("{name} is a symbolic link; links are supported only in tar archives");
+            return Err(forbidden(Fault::Special, why));
+        }
+        let path = directory.join(file.enclosed_name().ok_or_else(|| escapes(&name))?);
+        if file.is_dir() {
+            fs::create_dir_all(&path)?;
+            continue;
+        }
+        fs::create_dir_all(files::parent(&path))?;
+        let mode = file.unix_mode().unwrap_or(0o644) & 0o777;
+        let to = OpenOptions::new()
+            .write(true)
+            .create_new(true)
+            .mode(mode)
+            .open(&path)?;
+        let mut from = Bounded {
+            reader: &mut file,
+            left: &mut left,
+        };
+        io::copy(&mut from, &mut Steady::new(&to))?;
+    }
+    Ok(())
+}
+
+/// `tar` itself sees to it that nothing is written outside.
+fn tar(unpacked: &mut dyn Read, directory: &Path) -> io::Result<()> {
+    let mut left = RELEASE_MAX;
+    let mut tar = tar::Archive::new(Bounded {
+        reader: unpacked,
+        left: &mut left,
+    });
+    tar.set_overwrite(false);
+    for entry in tar.entries()? {
+        let mut entry = entry?;
+        let kind = entry.header().entry_type();
+        if kind.is_pax_global_extensions() {
+            continue;
+        }
+        let name = entry.path()?.into_owned();
+        if !(kind.is_file() || kind.is_dir() || kind.is_symlink() || kind.is_hard_link()) {
+            let why = format!("{} is not a file, directory or link", name.display());
+            return Err(forbidden(Fault::Special, why));
+        }
+        let linked = entry.link_name()?.filter(|_| kind.is_hard_link());
+        let leads_out = [Some(&*name), linked.as_deref()]
+            .into_iter()
+            .flatten()
+            .any(|path| !is_inside(directory, path));
+        if leads_out || !entry.unpack_in(directory)? {
+            return Err(escapes(&name.to_string_lossy()));
+        }
+    }
+    Ok(())
+}
+
+/// Not through a link either that was unpacked before.
+fn is_inside(directory: &Path, name: &Path) -> bool {
+    if name.is_absolute() || name.components().any(|part| part == Component::ParentDir) {
+        return false;
+    }
+    let whole = directory.join(name);
+    let there = whole.ancestors().find_map(|path| path.canonicalize().ok());
+    let directory = directory.canonicalize();
+    there.is_some_and(|there| directory.is_ok_and(|directory| there.starts_with(directory)))
+}
+
+fn escapes(name: &str) -> io::Error {
+    forbidden(
+        Fault::Escapes,
+        format!("{name} points outside the release directory"),
+    )
+}

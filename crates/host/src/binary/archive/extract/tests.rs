@@ -1,0 +1,101 @@
+//! Archives that would write, link or grow out of the directory that they are given.
+
+use std::error::Error as _;
+
+use tar::EntryType;
+
+use super::*;
+use crate::binary::Error;
+use crate::binary::archive::blame;
+
+/// One entry: what it is, its name, and where it leads.
+type Entry = (EntryType, &'static str, &'static str);
+
+fn archive(entries: &[Entry]) -> File {
+    let mut tar = tar::Builder::new(tempfile::tempfile().unwrap());
+    for (kind, name, link) in entries {
+        let mut header = tar::Header::new_ustar();
+        header.set_entry_type(*kind);
+        header.set_mode(0o644);
+        header.set_size(0);
+        if !link.is_empty() {
+            header.set_link_name(link).unwrap();
+        }
+        // A builder would refuse what a hostile hand writes.
+        header.as_mut_bytes()[..name.len()].copy_from_slice(name.as_bytes());
+        header.set_cksum();
+        tar.append(&header, io::empty()).unwrap();
+    }
+    tar.into_inner().unwrap()
+}
+
+/// Gives the code, and sees that nothing was written beside the directory.
+fn unpacked(entries: &[Entry]) -> Result<(), &'static str> {
+    let place = tempfile::tempdir().unwrap();
+    let directory = place.path().join("part");
+    fs::create_dir(&directory).unwrap();
+    let done = extract(&archive(entries), &directory);
+    assert_eq!(fs::read_dir(place.path()).unwrap().count(), 1);
+    done.map_err(|error| blame(&error, "unpack into", &directory).code())
+}
+
+#[test]
+fn what_leads_out_of_an_archive_or_is_no_file_has_its_own_code() {
+    let file = (EntryType::Regular, "lib/words", "");
+    assert_eq!(unpacked(&[file]), Ok(()));
+    let hard = |to| (EntryType::Link, "lib/same", to);
+    assert_eq!(unpacked(&[file, hard("lib/words")]), Ok(()));
+    let link = |to| (EntryType::Symlink, "way", to);
+    assert_eq!(
+        unpacked(&[file, link("lib"), (EntryType::Regular, "way/x", "")]),
+        Ok(())
+    );
+    let escapes: [&[Entry]; 6] = [
+        &[(EntryType::Regular, "../words", "")],
+        &[(EntryType::Regular, "lib/../../words", "")],
+        &[(EntryType::Regular, "/words", "")],
+        &[file, hard("../../etc/passwd")],
+        &[file, hard("/etc/passwd")],
+        &[link(".."), (EntryType::Regular, "way/words", "")],
+    ];
+    for entries in escapes {
+        assert_eq!(unpacked(entries), Err("archive_escapes"), "{entries:?}");
+    }
+    for kind in [EntryType::Char, EntryType::Block, EntryType::Fifo] {
+        let device = (kind, "lib/null", "");
+        assert_eq!(unpacked(&[device]), Err("archive_special_file"), "{kind:?}");
+    }
+    let twice = unpacked(&[file, file]);
+    assert_eq!(
+        twice,
+        Err("file_unusable"),
+        "a name twice hides one of both"
+    );
+}
+
+/// `tar` wraps what it meets, and a full disk is the host's and not the archive's.
+#[test]
+fn what_is_wrapped_is_still_known() {
+    let full = || io::Error::from_raw_os_error(rustix::io::Errno::NOSPC.raw_os_error());
+    let wrapped = io::Error::new(
+        io::ErrorKind::StorageFull,
+        files::at("write", Path::new("x"))(full()),
+    );
+    assert!(wrapped.source().is_some());
+    let blamed = blame(&wrapped, "unpack into", Path::new("x"));
+    assert!(
+        matches!(blamed, Error::Staging(ref error) if error.is_disk_full()),
+        "{blamed:?}"
+    );
+    let mut left = 10;
+    let mut swells = Bounded {
+        reader: &mut io::repeat(0),
+        left: &mut left,
+    };
+    let error = io::copy(&mut swells, &mut io::sink()).unwrap_err();
+    let wrapped = io::Error::new(error.kind(), error);
+    assert_eq!(
+        blame(&wrapped, "read", Path::new("x")).code(),
+        "archive_swells"
+    );
+}

@@ -1,0 +1,255 @@
+//! What can go wrong with a binary, and which class of failure (SPEC §9) each is.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::failure::Class;
+use aegis_updates_core::plans::origins::NotAllowed;
+
+use super::fetch::trouble;
+use super::fetch::trouble::Trouble;
+use super::room::Shortage;
+use crate::files;
+
+/// What is wrong with an archive.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Fault {
+    /// It is cut off, broken, or packed in a way that nobody knows here.
+    Damaged,
+    /// The program that is meant is not in it, or several could be.
+    NoProgram,
+    /// A name or a link in it leads out of the release.
+    Escapes,
+    /// A device, a pipe, or whatever else is neither file, directory nor link.
+    Special,
+    /// More comes out of it than a release may have.
+    Swells,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// Input or output while a new binary was fetched or judged.
+    #[error(transparent)]
+    Staging(files::Error),
+    /// Input or output while a binary was kept or put in place.
+    #[error(transparent)]
+    Applying(files::Error),
+    #[error("{0}")]
+    NoRoom(Shortage),
+    #[error("{0}")]
+    UrlNotAllowed(NotAllowed),
+    /// The origin could not be reached, or broke off.
+    #[error("failed to {doing} {url}: {trouble}")]
+    Origin {
+        url: String,
+        doing: &'static str,
+        trouble: Trouble,
+    },
+    #[error("{url} returned HTTP status {status}{}", trouble::hint(*.status, .proxy.as_deref()))]
+    OriginRefused {
+        url: String,
+        status: u16,
+        /// By which it was asked.
+        proxy: Option<String>,
+    },
+    /// Nothing was asked of the target.
+    #[error("refused to follow a redirect from {url}: {refused}")]
+    RedirectRefused { url: String, refused: NotAllowed },
+    #[error("{url} redirected more than {max} times; use the file's direct URL")]
+    TooManyRedirects { url: String, max: usize },
+    #[error(
+        "{url} returned a web page instead of a release; use the file's direct URL, or set \
+         `origins.headers_file` if the server requires authentication"
+    )]
+    WebPage { url: String },
+    #[error("{list} has no digest for {url}")]
+    NotPublished { url: String, list: String },
+    /// What this host's configuration says of origins cannot be used.
+    #[error("invalid `origins.{key}`: {why}")]
+    Reach { key: &'static str, why: String },
+    #[error("{url} is larger than the limit of {size_max} bytes")]
+    TooLarge { url: String, size_max: u64 },
+    #[error("the transfer of {url} is too slow: received only {received} bytes in {window:?}")]
+    TooSlow {
+        url: String,
+        received: u64,
+        window: Duration,
+    },
+    #[error("the transfer of {url} timed out after {deadline:?}")]
+    DeadlinePassed { url: String, deadline: Duration },
+    /// Another download of the same artifact is under way on this host.
+    #[error("another download is already writing {}", .path.display())]
+    Busy { path: PathBuf },
+    #[error("SHA-256 mismatch for {}: expected {expected}, found {found}", .path.display())]
+    DigestMismatch {
+        path: PathBuf,
+        expected: Digest,
+        found: Digest,
+    },
+    #[error("invalid archive: {why}")]
+    Archive { fault: Fault, why: String },
+    #[error("{} is not a valid Linux binary: {why}", .path.display())]
+    NotElf { path: PathBuf, why: &'static str },
+    #[error(
+        "{} is built for another architecture (ELF machine {found}, this host is {}); use the build for this platform",
+        .path.display(),
+        super::elf::MACHINE
+    )]
+    WrongMachine { path: PathBuf, found: u16 },
+    #[error(
+        "{} is truncated: its {what} ends at byte {end}, but the file has only {length} bytes",
+        .path.display()
+    )]
+    Truncated {
+        path: PathBuf,
+        what: &'static str,
+        end: u64,
+        length: u64,
+    },
+    /// A symbolic link, a directory, a device, or a file with more than one name.
+    #[error("{} {why}", .path.display())]
+    NotPlain { path: PathBuf, why: &'static str },
+    /// The new file cannot be given what the installed file has.
+    #[error("failed to preserve the {what} on {}", .path.display())]
+    AttributeNotKept {
+        path: PathBuf,
+        what: String,
+        source: std::io::Error,
+    },
+    /// Between its check and its use.
+    #[error(
+        "{} was modified by another process during installation",
+        .path.display()
+    )]
+    ChangedUnderneath { path: PathBuf },
+    /// Nothing was done.
+    #[error("the restart permit expired before the binary was replaced")]
+    TooLate,
+    #[error("the test run of {} {outcome}: {output}", .path.display())]
+    ProbeFailed {
+        path: PathBuf,
+        outcome: String,
+        output: String,
+    },
+}
+
+impl Error {
+    /// Stable, snake_case: which rule was broken.
+    pub const fn code(&self) -> &'static str {
+        match self {
+            Self::Staging(_) | Self::Applying(_) => "file_unusable",
+            Self::NoRoom(_) => "no_room",
+            Self::UrlNotAllowed(_) => "url_not_allowed",
+            Self::Origin { .. } => "origin_unreachable",
+            Self::OriginRefused { .. } => "origin_refused",
+            Self::RedirectRefused { .. } => "redirect_refused",
+            Self::TooManyRedirects { .. } => "redirects_endless",
+            Self::WebPage { .. } => "web_page",
+            Self::NotPublished { .. } => "digest_not_published",
+            Self::Reach { .. } => "origins_unusable",
+            Self::TooLarge { .. } => "download_too_large",
+            Self::TooSlow { .. } => "download_too_slow",
+            Self::DeadlinePassed { .. } => "download_too_late",
+            Self::Busy { .. } => "download_busy",
+            Self::DigestMismatch { .. } => "digest_mismatch",
+            Self::Archive { fault, .. } => fault.code(),
+            Self::NotElf { .. } => "no_program",
+            Self::WrongMachine { .. } => "other_machine",
+            Self::Truncated { .. } => "program_truncated",
+            Self::NotPlain { .. } => "no_plain_file",
+            Self::AttributeNotKept { .. } => "attribute_not_kept",
+            Self::ChangedUnderneath { .. } => "changed_underneath",
+            Self::TooLate => "lease_ended",
+            Self::ProbeFailed { .. } => "probe_failed",
+        }
+    }
+
+    pub fn class(&self) -> Class {
+        match self {
+            Self::Staging(error) | Self::Applying(error) if error.is_disk_full() => Class::DiskFull,
+            Self::NoRoom(_) => Class::DiskFull,
+            Self::Applying(_)
+            | Self::NotPlain { .. }
+            | Self::AttributeNotKept { .. }
+            | Self::ChangedUnderneath { .. }
+            | Self::TooLate => Class::ApplyFailed,
+            Self::Staging(_)
+            | Self::UrlNotAllowed(_)
+            | Self::Origin { .. }
+            | Self::OriginRefused { .. }
+            | Self::RedirectRefused { .. }
+            | Self::TooManyRedirects { .. }
+            | Self::WebPage { .. }
+            | Self::NotPublished { .. }
+            | Self::Reach { .. }
+            | Self::TooLarge { .. }
+            | Self::TooSlow { .. }
+            | Self::DeadlinePassed { .. }
+            | Self::Busy { .. }
+            | Self::DigestMismatch { .. }
+            | Self::Archive { .. }
+            | Self::NotElf { .. }
+            | Self::WrongMachine { .. }
+            | Self::Truncated { .. }
+            | Self::ProbeFailed { .. } => Class::StagingFailed,
+        }
+    }
+
+    /// The same act may succeed later with nothing changed by an operator.
+    pub fn is_worth_a_retry(&self) -> bool {
+        match self {
+            Self::Origin { trouble, .. } => trouble.passes(),
+            Self::TooSlow { .. }
+            | Self::DeadlinePassed { .. }
+            | Self::Busy { .. }
+            | Self::TooLate => true,
+            Self::OriginRefused { status, .. } => *status >= 500 || *status == 429,
+            Self::Staging(error) | Self::Applying(error) => !error.is_disk_full(),
+            Self::NoRoom(_)
+            | Self::UrlNotAllowed(_)
+            | Self::RedirectRefused { .. }
+            | Self::TooManyRedirects { .. }
+            | Self::WebPage { .. }
+            | Self::NotPublished { .. }
+            | Self::Reach { .. }
+            | Self::TooLarge { .. }
+            // What arrived whole, and is something else, is that also next time.
+            | Self::DigestMismatch { .. }
+            | Self::Archive { .. }
+            | Self::NotElf { .. }
+            | Self::WrongMachine { .. }
+            | Self::Truncated { .. }
+            | Self::NotPlain { .. }
+            | Self::AttributeNotKept { .. }
+            | Self::ChangedUnderneath { .. }
+            | Self::ProbeFailed { .. } => false,
+        }
+    }
+
+    pub(super) fn mismatch(path: &Path, expected: &Digest, found: Digest) -> Self {
+        Self::DigestMismatch {
+            path: path.to_owned(),
+            expected: *expected,
+            found,
+        }
+    }
+}
+
+impl Fault {
+    const fn code(self) -> &'static str {
+        match self {
+            Self::Damaged => "archive_damaged",
+            Self::NoProgram => "archive_without_program",
+            Self::Escapes => "archive_escapes",
+            Self::Special => "archive_special_file",
+            Self::Swells => "archive_swells",
+        }
+    }
+}
+
+impl From<NotAllowed> for Error {
+    fn from(refused: NotAllowed) -> Self {
+        Self::UrlNotAllowed(refused)
+    }
+}

@@ -1,0 +1,91 @@
+//! `SHA256SUMS`, as release pages have it beside their files: what a file's digest should be, by the word of whoever
+//! serves both.
+
+use std::time::Duration;
+
+use aegis_updates_core::base::address::without_secrets;
+use aegis_updates_core::base::digest::Digest;
+use url::Url;
+
+use super::source::{Limits, whole};
+use crate::binary::{Client, Error};
+
+const NAME: &str = "SHA256SUMS";
+/// A line has a hundred bytes, and no release a thousand files. Somebody waits for the answer.
+const LIMITS: Limits = Limits {
+    size_max: 1 << 20,
+    slowest_rate: 1 << 10,
+    window: Duration::from_secs(2),
+    deadline: Duration::from_secs(5),
+};
+
+/// Of the file at `url`.
+pub async fn published_digest(client: &Client, url: &str) -> Result<Digest, Error> {
+    let unnamed = |list: &str| Error::NotPublished {
+        url: without_secrets(url),
+        list: without_secrets(list),
+    };
+    let file = Url::parse(url).map_err(|_| unnamed(NAME))?;
+    let list = file.join(NAME).map_err(|_| unnamed(NAME))?;
+    let text = whole(&client.at(list.as_str())?, &LIMITS).await?;
+    let name = file.path().rsplit('/').next().unwrap_or_default();
+    listed(&String::from_utf8_lossy(&text), name).ok_or_else(|| unnamed(list.as_str()))
+}
+
+/// `None` also where the list names the file twice, with two digests.
+fn listed(text: &str, name: &str) -> Option<Digest> {
+    let mut found = None;
+    for line in text.lines().filter(|line| names(line, name)) {
+        let digest = Digest::pasted(line).ok()?;
+        if found.is_some_and(|known| known != digest) {
+            return None;
+        }
+        found = Some(digest);
+    }
+    found
+}
+
+/// `DIGEST  file`, `DIGEST *./file`, or `SHA256 (file) = DIGEST`.
+fn names(line: &str, name: &str) -> bool {
+    let tagged = line
+        .strip_prefix("SHA256 (")
+        .and_then(|rest| rest.split_once(") = "));
+    let file = match tagged {
+        Some((file, _)) => file,
+        None => line
+            .split_once([' ', '\t'])
+            .map_or("", |(_, file)| file.trim().trim_start_matches('*')),
+    };
+    !name.is_empty() && file.strip_prefix("./").unwrap_or(file) == name
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_is_found_in_every_form_of_the_list() {
+        let (one, other) = (Digest::of(b"one"), Digest::of(b"other"));
+        let text = format!("{one}  server\n{other} *./server-arm\nSHA256 (server.txt) = {other}\n");
+        assert_eq!(listed(&text, "server"), Some(one));
+        assert_eq!(listed(&text, "server-arm"), Some(other));
+        assert_eq!(listed(&text, "server.txt"), Some(other));
+        for absent in ["serve", "", "arm", "other/server"] {
+            assert_eq!(listed(&text, absent), None, "{absent}");
+        }
+    }
+
+    #[test]
+    fn two_digests_for_one_file_are_none() {
+        let (one, other) = (Digest::of(b"one"), Digest::of(b"other"));
+        assert_eq!(
+            listed(&format!("{one}  server\n{other}  server\n"), "server"),
+            None
+        );
+        assert_eq!(
+            listed(&format!("{one}  server\n{one}  server\n"), "server"),
+            Some(one)
+        );
+        assert_eq!(listed("<html>  server\n", "server"), None);
+    }
+}

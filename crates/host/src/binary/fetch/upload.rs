@@ -1,0 +1,84 @@
+//! A program that a person sends to this host, from where the other members take it.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use aegis_updates_core::base::digest::Digest;
+use futures_util::StreamExt as _;
+use futures_util::future::BoxFuture;
+use futures_util::stream::BoxStream;
+use hyper::body::Bytes;
+use tokio::sync::Mutex;
+use tokio::time::timeout;
+
+use super::download::download_from;
+use super::source::{ArtifactSource, FROM_UPLOAD, Limits, Received, Transfer};
+use super::trouble::Trouble;
+use crate::binary::{Error, require_room};
+
+const NAME: &str = "the uploaded file";
+/// Of what is not wanted.
+const TAKEN_FOR: Duration = Duration::from_secs(60);
+
+pub struct Upload {
+    size: u64,
+    bytes: Mutex<BoxStream<'static, Result<Bytes, String>>>,
+}
+
+impl Upload {
+    pub fn new(size: u64, bytes: BoxStream<'static, Result<Bytes, String>>) -> Self {
+        Self {
+            size,
+            bytes: Mutex::new(bytes),
+        }
+    }
+
+    /// Lays it beside what this host downloads, if it is what it is said to be.
+    pub async fn keep(self, directory: &Path, expected: &Digest) -> Result<PathBuf, Error> {
+        // A plan also puts it in place.
+        let needed = self.size.saturating_mul(2);
+        let kept = match require_room(directory, needed, 2) {
+            Ok(()) => download_from(&self, directory, expected, &Limits::default()).await,
+            Err(error) => Err(error),
+        };
+        self.pass_over().await;
+        kept.map(|kept| kept.path)
+    }
+
+    /// Whoever is in the middle of sending hears no answer.
+    pub async fn pass_over(&self) {
+        let rest = async {
+            let mut bytes = self.bytes.lock().await;
+            while let Some(Ok(_)) = bytes.next().await {}
+        };
+        let _ = timeout(TAKEN_FOR, rest).await;
+    }
+}
+
+impl ArtifactSource for Upload {
+    fn received(&self) -> &'static Received {
+        &FROM_UPLOAD
+    }
+
+    fn name(&self) -> &str {
+        NAME
+    }
+
+    fn send<'a>(&'a self, to: &'a mut Transfer) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            to.expect(Some(self.size))?;
+            let mut bytes = self.bytes.lock().await;
+            while let Some(chunk) = to.paced(bytes.next()).await? {
+                let chunk = chunk.map_err(|why| Error::Origin {
+                    url: NAME.to_owned(),
+                    doing: "read",
+                    trouble: Trouble::Other { why },
+                })?;
+                if !to.push(chunk).await? {
+                    break;
+                }
+            }
+            Ok(())
+        })
+    }
+}

@@ -1,0 +1,143 @@
+//! Keeps an installed program from being started before its turn: it lies there without the right to be executed. That holds
+//! under every process manager, over a reboot, and while this daemon is dead. A note beside it has the mode that it gets back.
+
+use std::fs::{File, Permissions};
+use std::io;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::PathBuf;
+
+use crate::files;
+use crate::files::{Error, at};
+use crate::install::Install;
+
+const EXECUTE: u32 = 0o111;
+
+/// Blocking, like all here.
+pub fn is_locked(install: &Install) -> bool {
+    let is_plain = |mode| mode & EXECUTE == 0;
+    note(install).exists() && installed_mode(install).is_some_and(is_plain)
+}
+
+/// Gives the file that is about to be installed its mode; `true`: that changed it. It was written with the mode of the
+/// installed one, which may be locked itself.
+pub(crate) fn set(install: &Install, next: &File, locked: bool) -> Result<bool, Error> {
+    let path = install.program();
+    let present = next.metadata().map_err(at("stat", path))?;
+    let present = present.permissions().mode() & 0o7777;
+    let modes = [Some(present), installed_mode(install)];
+    let usual = match modes.into_iter().flatten().find(|mode| mode & EXECUTE != 0) {
+        Some(mode) => mode,
+        None => noted(install)?.unwrap_or(present),
+    };
+    let wanted = if locked { usual & !EXECUTE } else { usual };
+    if locked {
+        let text = format!(
+            "{usual:o}\naegis-updates restores this mode on {} when the database is allowed to start.\n\
+             Run `aegis-updates status` to see what it is waiting for.\n",
+            path.display()
+        );
+        files::write_durably(&note(install), text.as_bytes(), 0o644)?;
+    }
+    if wanted != present {
+        set_mode(next, wanted).map_err(at("set the mode of", path))?;
+    }
+    Ok(wanted != present)
+}
+
+/// The program that is installed already.
+pub fn lock(install: &Install) -> Result<(), Error> {
+    let path = install.program();
+    set(install, &File::open(path).map_err(at("open", path))?, true).map(drop)
+}
+
+pub fn unlock(install: &Install) -> Result<(), Error> {
+    if let Some(mode) = noted(install)?.filter(|_| is_locked(install)) {
+        let path = install.program();
+        let unlocked = File::open(path).and_then(|file| set_mode(&file, mode));
+        unlocked.map_err(at("set the mode of", path))?;
+    }
+    tidy(install)
+}
+
+/// Removes the note of a lock that is over, or never came about.
+pub(crate) fn tidy(install: &Install) -> Result<(), Error> {
+    match note(install).exists() && !is_locked(install) {
+        true => files::remove_durably(&note(install)),
+        false => Ok(()),
+    }
+}
+
+fn set_mode(file: &File, mode: u32) -> io::Result<()> {
+    file.set_permissions(Permissions::from_mode(mode))?;
+    file.sync_all()
+}
+
+fn installed_mode(install: &Install) -> Option<u32> {
+    let installed = install.program().metadata().ok()?;
+    Some(installed.permissions().mode() & 0o7777)
+}
+
+fn note(install: &Install) -> PathBuf {
+    files::beside(install.replaced(), "", ".locked-by-aegis-updates")
+}
+
+/// Whoever may write the note decides no more than who may execute the file.
+fn noted(install: &Install) -> Result<Option<u32>, Error> {
+    let text = files::read_if_present(&note(install))?.unwrap_or_default();
+    let text = String::from_utf8_lossy(&text);
+    let noted = text
+        .lines()
+        .next()
+        .and_then(|line| u32::from_str_radix(line, 8).ok());
+    let both = noted.zip(installed_mode(install));
+    Ok(both.map(|(noted, installed)| installed | noted & EXECUTE))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::path::Path;
+    use std::process::Command;
+
+    use aegis_updates_core::base::digest::Digest;
+
+    use super::*;
+    use crate::binary::{apply_before, apply_binary, discard, prepare};
+
+    /// Every order of two swaps, of which the second may come too late.
+    #[tokio::test]
+    async fn a_locked_program_cannot_start_and_gets_its_own_mode_back() {
+        for case in 0..8 {
+            let [first, second, is_late] = [1, 2, 4].map(|bit| case & bit != 0);
+            let directory = tempfile::tempdir().unwrap();
+            let path = directory.path().join("server");
+            let install = Install::from(&path);
+            fs::write(&path, "old").unwrap();
+            fs::set_permissions(&path, Permissions::from_mode(0o714)).unwrap();
+            for (source, locked, is_late) in
+                [("/bin/true", first, false), ("/bin/false", second, is_late)]
+            {
+                let digest = Digest::of(&fs::read(source).unwrap());
+                let mut next = prepare(Path::new(source), &install, &digest).await.unwrap();
+                next.set_locked(locked).await.unwrap();
+                match is_late {
+                    true => drop(apply_before(&next, Some(0)).await.unwrap_err()),
+                    false => drop(apply_binary(&next).await.unwrap()),
+                }
+            }
+            discard(&install).await.unwrap();
+            let locked = if is_late { first } else { second };
+            let started = Command::new(&path).status();
+            let is_denied =
+                started.is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied);
+            assert_eq!(
+                [is_locked(&install), is_denied, note(&install).exists()],
+                [locked; 3],
+                "{case}"
+            );
+            unlock(&install).unwrap();
+            assert_eq!(installed_mode(&install), Some(0o714), "{case}");
+            assert_eq!(files::entries(directory.path()).unwrap(), [path]);
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! Files that are what their name says: regular, no link, and with one name only.
+
+use std::fs::{self, File, OpenOptions};
+use std::io;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::Path;
+
+use aegis_updates_core::base::digest::Digest;
+use rustix::fs::OFlags;
+
+use super::verify::Identity;
+use super::{Error, verify};
+use crate::files::at;
+
+pub(super) fn digest_at(path: &Path) -> Result<Option<Digest>, Error> {
+    let Some(file) = open_plain(path)? else {
+        return Ok(None);
+    };
+    verify::digest_of(&file)
+        .map(Some)
+        .map_err(io_at("read", path))
+}
+
+/// Opens a regular file that has one name and is no link. `None`: there is nothing.
+pub(super) fn open_plain(path: &Path) -> Result<Option<File>, Error> {
+    let Some(seen) = plain(path)? else {
+        return Ok(None);
+    };
+    let file = OpenOptions::new()
+        .read(true)
+        .custom_flags(OFlags::NOFOLLOW.bits() as i32)
+        .open(path)
+        .map_err(io_at("open", path))?;
+    let opened = file.metadata().map_err(io_at("stat", path))?;
+    if Identity::of(&opened) != seen {
+        return Err(Error::ChangedUnderneath {
+            path: path.to_owned(),
+        });
+    }
+    Ok(Some(file))
+}
+
+/// Which regular file of one name the path is. `None`: there is nothing.
+pub(super) fn plain(path: &Path) -> Result<Option<Identity>, Error> {
+    let metadata = match fs::symlink_metadata(path) {
+        Ok(metadata) => metadata,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(error) => return Err(io_at("stat", path)(error)),
+    };
+    let why = if metadata.is_symlink() {
+        "is a symbolic link; configure the path of its target instead"
+    } else if !metadata.is_file() {
+        "is not a regular file"
+    } else if metadata.nlink() > 1 {
+        "has multiple hard links; remove the other links"
+    } else {
+        return Ok(Some(Identity::of(&metadata)));
+    };
+    Err(Error::NotPlain {
+        path: path.to_owned(),
+        why,
+    })
+}
+
+pub(super) fn io_at(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Error + use<> {
+    let failed = at(doing, path);
+    move |error| Error::Applying(failed(error))
+}

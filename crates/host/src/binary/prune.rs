@@ -1,0 +1,88 @@
+//! Binaries that nobody needs any more. Which are needed is known by whoever holds the ledger.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use aegis_updates_core::base::digest::Digest;
+
+use super::Error;
+use crate::files;
+use crate::files::at;
+
+/// A download that gets nothing for a minute ends. What it leaves when it is broken off, or its daemon dies, may be large.
+const GIVEN_UP_AFTER: Duration = Duration::from_secs(3_600);
+
+/// Removes from `directory` all binaries but the `kept` newest and those that are `needed`. Gives how many. Blocking.
+pub fn prune(directory: &Path, needed: &BTreeSet<Digest>, kept: usize) -> Result<usize, Error> {
+    let mut found: Vec<(SystemTime, PathBuf)> = Vec::new();
+    let entries = fs::read_dir(directory).map_err(at("list", directory));
+    for entry in entries.map_err(Error::Applying)?.flatten() {
+        let name = entry.file_name();
+        let digest: Option<Digest> = name.to_str().and_then(|name| name.parse().ok());
+        let modified = entry.metadata().and_then(|metadata| metadata.modified());
+        let age = modified.as_ref().ok().and_then(|at| at.elapsed().ok());
+        if name.to_str().is_some_and(is_half) && age > Some(GIVEN_UP_AFTER) {
+            files::remove_durably(&entry.path()).map_err(Error::Applying)?;
+        }
+        // What has another name is being written, or is not ours.
+        let Some(digest) = digest else { continue };
+        if let (false, Ok(modified)) = (needed.contains(&digest), modified) {
+            found.push((modified, entry.path()));
+        }
+    }
+    found.sort();
+    let surplus = found.len().saturating_sub(kept);
+    for (_, path) in found.iter().take(surplus) {
+        files::remove_durably(path).map_err(Error::Applying)?;
+    }
+    Ok(surplus)
+}
+
+fn is_half(name: &str) -> bool {
+    let digest = name
+        .strip_prefix('.')
+        .and_then(|name| name.strip_suffix(".part"));
+    digest.is_some_and(|digest| digest.parse::<Digest>().is_ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fourteen_releases_leave_the_newest_the_needed_and_strangers() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = |name: &str| directory.path().join(name);
+        let digests: Vec<Digest> = (0..14_u8).map(|number| Digest::of(&[number])).collect();
+        for (age, digest) in digests.iter().enumerate() {
+            let file = fs::File::create(path(&digest.to_string())).unwrap();
+            let modified = SystemTime::UNIX_EPOCH + std::time::Duration::from_secs(age as u64);
+            file.set_modified(modified).unwrap();
+        }
+        fs::write(path(".x.part"), b"half").unwrap();
+        let needed = BTreeSet::from([digests[0], digests[13]]);
+        assert_eq!(prune(directory.path(), &needed, 2).unwrap(), 10);
+        let left: Vec<usize> = (0..14)
+            .filter(|at| path(&digests[*at].to_string()).exists())
+            .collect();
+        assert_eq!(left, [0, 11, 12, 13]);
+        assert!(path(".x.part").exists());
+    }
+
+    #[test]
+    fn half_a_download_goes_when_nobody_has_written_to_it_for_long() {
+        let directory = tempfile::tempdir().unwrap();
+        let paths = [2 * GIVEN_UP_AFTER, GIVEN_UP_AFTER / 2].map(|age| {
+            let digest = Digest::of(&age.as_secs().to_be_bytes());
+            let path = directory.path().join(format!(".{digest}.part"));
+            let file = fs::File::create(&path).unwrap();
+            let now = file.metadata().unwrap().modified().unwrap();
+            file.set_modified(now - age).unwrap();
+            path
+        });
+        prune(directory.path(), &BTreeSet::new(), 1).unwrap();
+        assert_eq!(paths.map(|path| path.exists()), [false, true]);
+    }
+}

@@ -1,0 +1,252 @@
+//! The machine's effects on this host, run one at a time. Each first looks whether it is done already, and then
+//! succeeds. Which comes next, and what follows from its outcome, is the machine's.
+
+mod artifacts;
+mod data;
+mod failures;
+mod fetching;
+mod local;
+mod probes;
+mod process;
+mod pruning;
+mod traffic;
+mod whole;
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::duration::Millis;
+use aegis_updates_core::base::ids::NodeName;
+use aegis_updates_core::fleet::view::Sample;
+use aegis_updates_core::host_machine::{Effect, Failure, FailureKind, Gave, HealthProbe, Ledger};
+use futures_util::future::BoxFuture;
+pub use local::{Hooks, Local};
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+pub use whole::PROGRAM_ALONE;
+
+use super::adapter::{self, Adapter};
+use super::binary::{Digests, Prepared, Reach};
+use super::data::Data;
+use super::effects::HostEffects;
+use super::files::{self, off_runtime};
+use super::install::Install;
+use super::ledger_file::LedgerFile;
+use super::link::Link;
+use super::lock::ExecutorLock;
+use super::process::{self as manager, ProcessManager};
+use super::protection::Protector;
+use super::readiness::Switch;
+use super::trust::Keyring;
+
+/// This host: its files, its database's process, and the database's own interface.
+pub struct Executor {
+    ledger: LedgerFile,
+    adapter: Arc<Adapter>,
+    process: Arc<dyn ProcessManager>,
+    link: Arc<dyn Link>,
+    places: Places,
+    local: Arc<Local>,
+    protector: Option<Protector>,
+    /// Held as long as this daemon acts; children inherit it.
+    lock: ExecutorLock,
+    digests: Arc<Digests>,
+    /// What this daemon itself verified beside the install path. Who works on those files holds it.
+    verified: Arc<Mutex<Option<Prepared>>>,
+    /// Binaries that the ledger speaks of, and when the others were last removed.
+    needed: Arc<std::sync::Mutex<BTreeSet<Digest>>>,
+    pruned: std::sync::Mutex<Option<Instant>>,
+    ahead: std::sync::Mutex<fetching::Ahead>,
+}
+
+/// Where things lie on this host.
+#[derive(Debug, Clone)]
+pub struct Places {
+    pub install: Install,
+    /// Staged binaries, by digest.
+    pub artifacts: PathBuf,
+    /// Kept binaries, by digest.
+    pub backups: PathBuf,
+    /// The database's data; `None`: nobody said where they lie.
+    pub data: Option<Data>,
+    /// The database's TCP port.
+    pub port: u16,
+    /// How releases come here.
+    pub reach: Reach,
+    /// By whose word they run here.
+    pub keyring: Keyring,
+}
+
+impl Executor {
+    pub fn new(
+        ledger: LedgerFile,
+        adapter: Arc<Adapter>,
+        process: Arc<dyn ProcessManager>,
+        link: Arc<dyn Link>,
+        places: Places,
+        lock: ExecutorLock,
+    ) -> Self {
+        Self {
+            ledger,
+            adapter,
+            process,
+            link,
+            places,
+            local: Local::silent(),
+            protector: None,
+            lock,
+            digests: Arc::default(),
+            verified: Arc::default(),
+            needed: Arc::default(),
+            pruned: std::sync::Mutex::default(),
+            ahead: std::sync::Mutex::default(),
+        }
+    }
+
+    /// With what this host's own file has to say to a plan.
+    pub fn heeding(self, local: Arc<Local>) -> Self {
+        Self { local, ..self }
+    }
+
+    /// Enables the data checks.
+    pub fn protected_by(self, protector: Protector) -> Self {
+        Self {
+            protector: Some(protector),
+            ..self
+        }
+    }
+
+    /// What a plan will ask of this host beside the swap.
+    async fn could(
+        &self,
+        hooks: &[NodeName],
+        delegate: bool,
+        copy_data: bool,
+    ) -> Result<(), Failure> {
+        self.local.has(hooks).await?;
+        if delegate {
+            let can = self.adapter.can_delegate();
+            can.map_err(|error| Failure::new(FailureKind::Lasting, error.to_string()))?;
+        }
+        if copy_data {
+            self.could_copy_data().await?;
+        }
+        Ok(())
+    }
+
+    async fn effect(&self, effect: &Effect, unwanted: &CancellationToken) -> Result<Gave, Failure> {
+        match effect {
+            Effect::Stage {
+                target,
+                running,
+                url,
+                back_up_data,
+                delegates,
+                hooks,
+                timeout,
+            } => {
+                self.could(hooks, *delegates, *back_up_data).await?;
+                self.stage(target, running.as_deref(), url, *timeout, unwanted)
+                    .await
+            }
+            Effect::CheckBackup { digest, restore } => {
+                if let Some(backup) = restore {
+                    self.could_restore(backup).await?;
+                }
+                self.check_backup(digest).await
+            }
+            Effect::Drain { hooks, timeout } => self.drain(hooks, *timeout).await,
+            Effect::WaitDrained { timeout } => self.wait_drained(*timeout).await,
+            Effect::Undrain => self.undrain().await,
+            Effect::Flush { timeout, delegates } => self.flush(*timeout, *delegates).await,
+            Effect::BackUp { digest, timeout } => {
+                self.retire_copy(*digest).await?;
+                self.back_up(digest, *timeout).await
+            }
+            Effect::Prepare {
+                digest,
+                from,
+                timeout,
+            } => self.prepare(digest, *from, *timeout).await,
+            Effect::RemovePrepared => self.remove_prepared().await,
+            Effect::Swap {
+                digest,
+                not_after_ms,
+                locked,
+            } => self.swap(digest, *not_after_ms, *locked).await,
+            Effect::Stop {
+                timeout,
+                stays_down,
+            } => self.stop(*timeout, *stays_down).await,
+            Effect::Start {
+                digest,
+                with,
+                copy,
+                restore,
+                timeout,
+            } => {
+                self.ready_data(digest, *with, copy.as_ref()).await?;
+                if let Some(restore) = restore {
+                    self.restore(restore).await?;
+                }
+                self.start(digest, *with, *timeout).await
+            }
+            Effect::Data(effect) => self.run_data_effect(effect, unwanted).await,
+            Effect::AskPeers { timeout } => self.ask_peers(*timeout).await,
+            Effect::Check { hooks, timeout } => self.check(hooks, *timeout).await,
+        }
+    }
+}
+
+impl HostEffects for Executor {
+    fn forget(&self) {
+        self.process.forget();
+    }
+
+    fn keep(&self, ledger: &Ledger) -> BoxFuture<'_, Result<(), files::Error>> {
+        self.needs(ledger);
+        let (file, ledger) = (self.ledger.clone(), ledger.clone());
+        Box::pin(off_runtime(move || file.save(&ledger)))
+    }
+
+    fn run<'a>(
+        &'a self,
+        effect: &'a Effect,
+        unwanted: &'a CancellationToken,
+    ) -> BoxFuture<'a, Result<Gave, Failure>> {
+        Box::pin(self.effect(effect, unwanted))
+    }
+
+    fn probe(&self, drained: bool, patience: Millis) -> BoxFuture<'_, HealthProbe> {
+        Box::pin(self.probe_database(drained, patience))
+    }
+
+    fn sample<'a>(
+        &'a self,
+        ledger: &'a Ledger,
+        probe: &'a HealthProbe,
+        switch: &'a Switch,
+    ) -> BoxFuture<'a, Sample> {
+        Box::pin(self.sample_of(ledger, probe, switch))
+    }
+
+    fn drain_again(&self) -> BoxFuture<'_, Result<(), adapter::Error>> {
+        Box::pin(async move { self.adapter.drain(&self.link.peers()).await })
+    }
+
+    fn tend(&self) -> BoxFuture<'_, Result<Option<String>, manager::Error>> {
+        Box::pin(async move {
+            self.prune().await;
+            self.pin().await;
+            self.fetch_ahead();
+            self.local.tell_again();
+            if let Some(protector) = &self.protector {
+                protector.tend().await;
+            }
+            self.process.tend().await
+        })
+    }
+}

@@ -1,0 +1,84 @@
+//! What lies on this host and nobody needs any more: binaries, and a release that was written for a turn that never came.
+
+use std::num::NonZeroUsize;
+use std::sync::PoisonError;
+use std::time::Duration;
+
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::host_machine::Ledger;
+use aegis_updates_core::plans::origins::archive_at;
+use tokio::time::Instant;
+
+use super::Executor;
+use crate::binary::archive::unpacked;
+use crate::binary::prune::prune;
+use crate::binary::{Error, discard, lying};
+use crate::files;
+
+const PRUNE_EVERY: Duration = Duration::from_secs(60);
+/// A plan that waits to be executed has staged its release, and maybe the archive in which that came.
+const STAGED_KEPT: usize = 2;
+/// So many releases back a `rollback` of a plan that has ended finds what it goes back to, unless configured.
+const BACKUPS_KEPT: usize = 4;
+
+impl Executor {
+    pub(super) fn needs(&self, ledger: &Ledger) {
+        *self.needed.lock().unwrap_or_else(PoisonError::into_inner) = ledger.needed();
+    }
+
+    /// Signed releases that can be rolled next: a person may have carried them here.
+    fn offered(&self) -> impl Iterator<Item = Digest> {
+        let (repository, _) = self.link.repository();
+        let offers = repository.map(|repository| repository.metadata.offers);
+        let offers = offers.into_iter().flatten();
+        offers.flat_map(|release| archive_at(&release.url).into_iter().chain([release.sha256]))
+    }
+
+    /// Now and then, while nobody works on files. A binary lies among the staged ones and, once it ran, among the
+    /// backups: two copies of each release for ever would fill the disk.
+    pub(super) async fn prune(&self) {
+        let is_due = |last: &mut Option<Instant>| {
+            let due = last.is_none_or(|last| last.elapsed() >= PRUNE_EVERY);
+            *last = if due { Some(Instant::now()) } else { *last };
+            due
+        };
+        if !is_due(&mut self.pruned.lock().unwrap_or_else(PoisonError::into_inner)) {
+            return;
+        }
+        let Ok(mut verified) = self.verified.try_lock() else {
+            return;
+        };
+        let needed = self
+            .needed
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone();
+        if verified.is_none() {
+            // An earlier daemon wrote it.
+            *verified = lying(&self.places.install).await.unwrap_or(None);
+        }
+        if verified
+            .take_if(|lies| !needed.contains(&lies.digest()))
+            .is_some()
+            && let Err(error) = discard(&self.places.install).await
+        {
+            tracing::warn!(%error, "failed to remove an unused staged binary next to the install path");
+        }
+        let mut staged = needed.clone();
+        staged.extend(self.offered());
+        let places = self.places.clone();
+        let kept = places.reach.releases_kept;
+        let kept = kept.map_or(BACKUPS_KEPT, NonZeroUsize::get);
+        let pruned = files::off_runtime(move || {
+            let artifacts = prune(&places.artifacts, &staged, STAGED_KEPT)?;
+            let backups = prune(&places.backups, &needed, kept)?;
+            let unpacked = unpacked::prune(&places.install, &needed, kept)?;
+            Ok::<_, Error>(artifacts + backups + unpacked)
+        });
+        match pruned.await {
+            Ok(0) => {}
+            Ok(count) => tracing::info!(count, "removed unused binaries"),
+            Err(error) => tracing::warn!(%error, "failed to remove unused binaries"),
+        }
+    }
+}

@@ -1,0 +1,121 @@
+//! The ledger on disk: a JSON file and its mirror, whole after any crash. What it says is the machine's.
+
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::ids::NodeName;
+use aegis_updates_core::host_machine::Ledger;
+use aegis_updates_fail_point::fail_point;
+
+use super::mirrored::Mirrored;
+use super::{files, supervisor};
+
+/// The ledger's place, and that of the supervisor's list of binaries that it may start.
+#[derive(Debug, Clone)]
+pub struct LedgerFile {
+    file: Arc<Mutex<Mirrored>>,
+    supervisor_dir: PathBuf,
+    /// The list as this daemon wrote it last. It seldom changes, and every write of it is synced while a
+    /// node is in hand. Empty: not written yet; what an earlier daemon wrote may not have been synced.
+    allowed: Arc<Mutex<Vec<Digest>>>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("{0}: {cause}", cause = .0.source)]
+    Io(files::Error),
+    #[error(
+        "the ledger {} belongs to node {owner}; give this node its own data directory",
+        .path.display()
+    )]
+    Foreign { path: PathBuf, owner: NodeName },
+}
+
+impl LedgerFile {
+    pub fn new(ledger_dir: &Path, supervisor_dir: &Path) -> Self {
+        Self {
+            file: Arc::new(Mutex::new(Mirrored::new(ledger_dir.join("ledger.json")))),
+            supervisor_dir: supervisor_dir.to_owned(),
+            allowed: Arc::default(),
+        }
+    }
+
+    /// What this host wrote last; a new ledger where there is none. Damage to both is an error: to forget
+    /// a generation would be to act on an older one.
+    pub fn load(&self, node: &NodeName) -> Result<Ledger, Error> {
+        let file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(ledger) = file.read::<Ledger>().map_err(Error::Io)? else {
+            return Ok(Ledger::new(node.clone()));
+        };
+        if ledger.node == *node {
+            Ok(ledger)
+        } else {
+            Err(Error::Foreign {
+                path: file.path().to_owned(),
+                owner: ledger.node,
+            })
+        }
+    }
+
+    /// Durable when it returns. The list of binaries comes first: a database must be startable by the
+    /// time the ledger says that it may have been stopped.
+    pub fn save(&self, ledger: &Ledger) -> Result<(), files::Error> {
+        let startable = ledger.startable();
+        let mut allowed = self.allowed.lock().unwrap_or_else(PoisonError::into_inner);
+        // Before anything was seen healthy whatever is installed may run.
+        if !startable.is_empty() && *allowed != startable {
+            fail_point("ledger.allowed.before");
+            supervisor::write_allowed(&self.supervisor_dir, &startable)?;
+            fail_point("ledger.allowed.after");
+            *allowed = startable;
+        }
+        drop(allowed);
+        let mut file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
+        fail_point("ledger.save.before");
+        file.write(ledger)?;
+        fail_point("ledger.save.after");
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use aegis_updates_core::plans::spec::Binary;
+
+    use super::*;
+
+    #[test]
+    fn what_was_saved_is_loaded_and_only_by_its_own_node() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = LedgerFile::new(directory.path(), directory.path());
+        let name: NodeName = "node-1".parse().unwrap();
+        let mut ledger = file.load(&name).unwrap();
+        ledger.sequence = 7;
+        file.save(&ledger).unwrap();
+        assert_eq!(file.load(&name).unwrap(), ledger);
+
+        let listed = |of: &[u8]| {
+            let entries = std::fs::read_dir(directory.path()).unwrap();
+            let mut files = entries.map(|entry| std::fs::read_to_string(entry.unwrap().path()));
+            files.any(|text| text.unwrap().contains(&Digest::of(of).to_string()))
+        };
+        for binary in [b"one", b"two"] {
+            ledger.good = Some(Binary {
+                version: "1.0.0".to_owned(),
+                digest: Digest::of(binary),
+            });
+            file.save(&ledger).unwrap();
+            std::fs::remove_file(directory.path().join("ledger.json")).unwrap();
+            std::fs::remove_file(directory.path().join("ledger.json.mirror")).unwrap();
+            assert!(listed(binary), "the supervisor may start what is good");
+            file.save(&ledger).unwrap();
+        }
+        let other: NodeName = "node-2".parse().unwrap();
+        assert!(matches!(file.load(&other), Err(Error::Foreign { .. })));
+        std::fs::write(directory.path().join("ledger.json"), b"{").unwrap();
+        assert_eq!(file.load(&name).unwrap(), ledger);
+        std::fs::write(directory.path().join("ledger.json.mirror"), b"{").unwrap();
+        assert!(matches!(file.load(&name), Err(Error::Io(_))));
+    }
+}

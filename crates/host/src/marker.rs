@@ -1,0 +1,166 @@
+//! The marker beside the install path that names the cluster owning it, so that two clusters' daemons
+//! never put binaries in the same place. Knows no membership: ids are text here.
+
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use aegis_updates_core::base::format;
+use aegis_updates_core::base::format::Versioned;
+use aegis_updates_fail_point::fail_point;
+use serde::{Deserialize, Serialize};
+
+use super::files::{self, at};
+use super::json_file;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Marker {
+    cluster: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Claim {
+    New,
+    AlreadyOurs,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("{0}: {cause}", cause = .0.source)]
+    Io(files::Error),
+    #[error(
+        "cluster {owner} manages this database, but the daemon's data directory belongs to cluster {asked}; \
+         nothing was changed. Check that `node.data_dir` is not from another host or cluster. Only if cluster \
+         {owner} is permanently gone, run `rm {}`",
+        .marker.display()
+    )]
+    Foreign {
+        marker: PathBuf,
+        owner: String,
+        /// The cluster of the data directory with which the daemon was started.
+        asked: String,
+    },
+    #[error(
+        "{} is not a valid ownership marker; find out what wrote it, then remove it",
+        .marker.display()
+    )]
+    Damaged { marker: PathBuf },
+}
+
+/// Marks the install path as this cluster's. Blocking; safe against another daemon doing the same.
+///
+/// The marker gets no format number, because daemons of cluster version 1 reject unknown fields.
+/// [`add_format`] adds it later.
+pub fn claim(install_path: &Path, cluster: &str) -> Result<Claim, Error> {
+    let marker = path(install_path);
+    let words = Marker {
+        cluster: cluster.to_owned(),
+    };
+    let bytes = serde_json::to_vec(&words)
+        .map_err(|error| Error::Io(at("encode", &marker)(io::Error::other(error))))?;
+    // A name of its own for each daemon: two that claim at once must not write one file.
+    let aside = files::beside(&marker, "", &format!(".{}", std::process::id()));
+    files::write_durably(&aside, &bytes, 0o644).map_err(Error::Io)?;
+    // A link, unlike a rename, fails when the name is taken: the first daemon wins.
+    fail_point("marker.before");
+    let linked = fs::hard_link(&aside, &marker);
+    fail_point("marker.linked");
+    files::remove_durably(&aside).map_err(Error::Io)?;
+    match linked {
+        Ok(()) => {
+            files::sync_parent(&marker).map_err(Error::Io)?;
+            Ok(Claim::New)
+        }
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => match owner(install_path)? {
+            Some(owner) if owner == cluster => Ok(Claim::AlreadyOurs),
+            Some(owner) => Err(Error::Foreign {
+                marker,
+                owner,
+                asked: cluster.to_owned(),
+            }),
+            None => Err(Error::Damaged { marker }),
+        },
+        Err(error) => Err(Error::Io(at("create", &marker)(error))),
+    }
+}
+
+/// Adds the format number to a marker that this daemon has claimed. Call it only from cluster
+/// version 2 on. Blocking.
+pub fn add_format(install_path: &Path) -> Result<(), files::Error> {
+    let path = path(install_path);
+    let bytes = files::read_if_present(&path)?;
+    let Some(bytes) = bytes.filter(|bytes| format::of(bytes).is_none()) else {
+        return Ok(());
+    };
+    let marker: Marker = json_file::parse(&path, &bytes)?;
+    let bytes = serde_json::to_vec(&Versioned::new(marker))
+        .map_err(|error| at("encode", &path)(io::Error::other(error)))?;
+    files::write_durably(&path, &bytes, 0o644)
+}
+
+/// Takes this cluster's mark away; another's stays. Blocking.
+pub fn release(install_path: &Path, cluster: &str) -> Result<(), Error> {
+    match owner(install_path)? {
+        Some(owner) if owner == cluster => {
+            files::remove_durably(&path(install_path)).map_err(Error::Io)
+        }
+        _ => Ok(()),
+    }
+}
+
+/// The cluster that owns the install path; `None`: nobody has claimed it.
+pub fn owner(install_path: &Path) -> Result<Option<String>, Error> {
+    let marker = path(install_path);
+    let Some(bytes) = files::read_if_present(&marker).map_err(Error::Io)? else {
+        return Ok(None);
+    };
+    match json_file::parse::<Marker>(&marker, &bytes) {
+        Ok(words) => Ok(Some(words.cluster)),
+        Err(error) if json_file::is_too_new(&error) => Err(Error::Io(error)),
+        Err(_) => Err(Error::Damaged { marker }),
+    }
+}
+
+pub fn path(install_path: &Path) -> PathBuf {
+    files::beside(install_path, ".", ".aegis-updates-cluster")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_cluster_owns_and_another_is_refused() {
+        let directory = tempfile::tempdir().unwrap();
+        let install_path = directory.path().join("database");
+        assert_eq!(owner(&install_path).unwrap(), None);
+        assert_eq!(claim(&install_path, "c1").unwrap(), Claim::New);
+        assert_eq!(claim(&install_path, "c1").unwrap(), Claim::AlreadyOurs);
+        let refused = claim(&install_path, "c2");
+        assert!(matches!(refused, Err(Error::Foreign { owner, .. }) if owner == "c1"));
+        assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 1);
+    }
+
+    #[test]
+    fn remove_that_file_is_not_the_first_advice() {
+        let directory = tempfile::tempdir().unwrap();
+        let install_path = directory.path().join("database");
+        claim(&install_path, "c1").unwrap();
+        let said = claim(&install_path, "c2").unwrap_err().to_string();
+        let place = |words: &str| {
+            said.find(words)
+                .unwrap_or_else(|| panic!("{words}: {said}"))
+        };
+        assert!(place("node.data_dir") < place("rm "));
+    }
+
+    #[test]
+    fn a_marker_that_cannot_be_read_is_nobodys_and_refused() {
+        let directory = tempfile::tempdir().unwrap();
+        let install_path = directory.path().join("database");
+        fs::write(path(&install_path), b"{}").unwrap();
+        assert!(matches!(
+            claim(&install_path, "c1"),
+            Err(Error::Damaged { .. })
+        ));
+    }
+}

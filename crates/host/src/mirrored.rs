@@ -1,0 +1,181 @@
+//! A JSON object that is written often, and whole after any crash: two files with a checksum, overwritten in place one
+//! after the other. That needs no room and changes no directory, and either file stands in for the other.
+
+use std::fs::OpenOptions;
+use std::io::{self, Write as _};
+use std::path::{Path, PathBuf};
+
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::format::Versioned;
+use aegis_updates_fail_point::fail_point;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::files::{self, Error, at};
+use super::json_file;
+
+/// The object's first field: the digest of all that follows it, without the spaces that fill the file.
+const SUM: &str = r#"{"sha256":""#;
+const SUM_END: &str = r#"","#;
+/// A file grows by so many bytes.
+const STEP: usize = 8_192;
+
+#[derive(Debug)]
+pub struct Mirrored {
+    paths: [PathBuf; 2],
+    /// The length of both while they are known to be whole and synced, else 0. Only then may one of them be torn.
+    length: usize,
+}
+
+impl Mirrored {
+    pub fn new(path: PathBuf) -> Self {
+        let mirror = files::beside(&path, "", ".mirror");
+        Self {
+            paths: [path, mirror],
+            length: 0,
+        }
+    }
+
+    pub fn path(&self) -> &Path {
+        let [first, _] = &self.paths;
+        first
+    }
+
+    /// `None` without the first file: whoever removes it means both.
+    pub fn read<T: DeserializeOwned>(&self) -> Result<Option<T>, Error> {
+        let [first, mirror] = &self.paths;
+        read(first).or_else(|damage| {
+            if json_file::is_too_new(&damage) {
+                return Err(damage);
+            }
+            let whole = read(mirror).ok().flatten().ok_or(damage)?;
+            tracing::warn!(path = %first.display(), "file is damaged; reading its mirror instead");
+            Ok(Some(whole))
+        })
+    }
+
+    /// Blocking; durable when it returns. The value has one field at least.
+    pub fn write(&mut self, value: &impl Serialize) -> Result<(), Error> {
+        let text = serde_json::to_string(&Versioned::new(value))
+            .map_err(|error| at("encode", self.path())(error.into()))?;
+        let fields = text.trim_start_matches('{');
+        let sum = Digest::of(fields.as_bytes());
+        let mut bytes = format!("{SUM}{sum}{SUM_END}{fields}").into_bytes();
+        let length = std::mem::take(&mut self.length);
+        bytes.resize(bytes.len().next_multiple_of(STEP).max(length), b' ');
+        for path in &self.paths {
+            match bytes.len() == length && path.exists() {
+                true => overwrite(path, &bytes).map_err(at("write", path))?,
+                false => files::write_durably(path, &bytes, 0o600)?,
+            }
+        }
+        self.length = bytes.len();
+        Ok(())
+    }
+}
+
+fn overwrite(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let mut file = OpenOptions::new().write(true).open(path)?;
+    file.write_all(bytes)?;
+    fail_point("mirrored.written");
+    file.sync_data()
+}
+
+fn read<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, Error> {
+    let Some(bytes) = files::read_if_present(path)? else {
+        return Ok(None);
+    };
+    verify_checksum(&bytes).map_err(at("parse", path))?;
+    json_file::parse(path, &bytes).map(Some)
+}
+
+/// A file in stored format 1 has no checksum, and passes.
+fn verify_checksum(bytes: &[u8]) -> io::Result<()> {
+    let text = str::from_utf8(bytes).map_err(io::Error::other)?.trim_end();
+    let fits = |(sum, fields): (&str, &str)| Digest::of(fields.as_bytes()).to_string() == sum;
+    match text.strip_prefix(SUM) {
+        Some(rest) if !rest.split_once(SUM_END).is_some_and(fits) => {
+            Err(io::Error::other("checksum mismatch"))
+        }
+        _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[derive(Debug, PartialEq, Serialize, serde::Deserialize)]
+    struct Note {
+        text: String,
+    }
+
+    fn note(letter: &str, times: usize) -> Note {
+        Note {
+            text: letter.repeat(times),
+        }
+    }
+
+    #[test]
+    fn whichever_sectors_of_a_write_arrive_it_is_the_old_or_the_new() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut file = Mirrored::new(directory.path().join("note"));
+        let [old, new] = ["a", "b"].map(|letter| {
+            file.write(&note(letter, 1_900)).unwrap();
+            fs::read(&file.paths[1]).unwrap()
+        });
+        for arrived in 0..15 {
+            let torn: Vec<u8> = (0..STEP)
+                .map(|at| [old[at], new[at]][arrived >> (at / 512) & 1])
+                .collect();
+            for (first, mirror, letter) in [(&torn, &old, "a"), (&new, &torn, "b")] {
+                fs::write(&file.paths[0], first).unwrap();
+                fs::write(&file.paths[1], mirror).unwrap();
+                assert_eq!(
+                    file.read().unwrap(),
+                    Some(note(letter, 1_900)),
+                    "{arrived:b}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn a_newer_format_is_not_replaced_by_the_older_mirror() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut file = Mirrored::new(directory.path().join("note"));
+        file.write(&note("a", 1)).unwrap();
+        fs::write(file.path(), r#"{"text":"b","format":99}"#).unwrap();
+        assert!(json_file::is_too_new(&file.read::<Note>().unwrap_err()));
+    }
+
+    #[test]
+    fn no_flipped_bit_changes_what_is_read() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut file = Mirrored::new(directory.path().join("note"));
+        file.write(&note("1", 9)).unwrap();
+        let whole = fs::read(file.path()).unwrap();
+        for bit in 0..120 * 8 {
+            let mut bytes = whole.clone();
+            bytes[bit / 8] ^= 1 << (bit % 8);
+            fs::write(file.path(), bytes).unwrap();
+            assert_eq!(file.read().unwrap(), Some(note("1", 9)), "{bit}");
+        }
+    }
+
+    #[test]
+    fn it_grows_and_shrinks_and_stays_plain_json_for_older_builds() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut file = Mirrored::new(directory.path().join("note"));
+        for times in [1, 2, 3 * STEP, 3] {
+            file.write(&note("a", times)).unwrap();
+            let plain = serde_json::from_slice(&fs::read(file.path()).unwrap()).ok();
+            assert_eq!(plain, Some(note("a", times)));
+            assert_eq!(file.read().unwrap(), plain);
+        }
+        fs::write(file.path(), r#"{"text":"b"}"#).unwrap();
+        assert_eq!(file.read().unwrap(), Some(note("b", 1)));
+    }
+}

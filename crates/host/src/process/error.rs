@@ -1,0 +1,71 @@
+//! What can go wrong with the database's process, and which class of failure (SPEC §9) each is.
+
+use std::io;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use aegis_updates_core::base::failure::Class;
+
+use crate::files;
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error(transparent)]
+    Io(files::Error),
+    #[error(
+        "the supervisor (run-database) in {} is not responding; see its log in that directory",
+        .data_dir.display()
+    )]
+    NoSupervisor {
+        data_dir: PathBuf,
+        source: io::Error,
+    },
+    #[error(
+        "the database is still running {timeout:?} after SIGTERM; it was not killed and is still shutting down"
+    )]
+    StillStopping { timeout: Duration },
+    #[error("refused to start the database: {why}")]
+    NotAllowed { why: String },
+    #[error("failed to start the database: {why}")]
+    StartFailed { why: String },
+    /// The database's own process manager does not do, or does not know, what it should.
+    #[error("{manager}: {why}")]
+    Manager { manager: String, why: String },
+    /// It is never touched and never duplicated.
+    #[error(
+        "port {port} is in use by {}, but `database.install_path` is {}; nothing was changed. If that process is \
+         the database, configure the path of its binary. Otherwise, configure the correct port",
+        holder(.pid, .executable),
+        .install_path.display()
+    )]
+    ForeignDatabase {
+        port: u16,
+        pid: Option<u32>,
+        executable: Option<PathBuf>,
+        install_path: PathBuf,
+    },
+}
+
+impl Error {
+    pub fn class(&self) -> Class {
+        match self {
+            Self::Io(error) if error.is_disk_full() => Class::DiskFull,
+            // Stopping is what saves the data, so a stop that does not end is a flush that failed.
+            Self::StillStopping { .. } => Class::FlushFailed,
+            Self::NotAllowed { .. } => Class::ApplyFailed,
+            Self::Io(_)
+            | Self::NoSupervisor { .. }
+            | Self::StartFailed { .. }
+            | Self::Manager { .. }
+            | Self::ForeignDatabase { .. } => Class::LauncherActivationFailed,
+        }
+    }
+}
+
+fn holder(pid: &Option<u32>, executable: &Option<PathBuf>) -> String {
+    match (pid, executable) {
+        (Some(pid), Some(path)) => format!("process {pid} ({})", path.display()),
+        (Some(pid), None) => format!("process {pid}"),
+        (None, _) => "a process that this user cannot inspect".to_owned(),
+    }
+}

@@ -1,0 +1,169 @@
+//! Which TCP connections carry nothing, by the kernel's socket diagnostics (sock_diag(7)): clients and balancers keep
+//! theirs open for the next request, and a drain that waited for them would wait for ever.
+
+use std::collections::BTreeSet;
+use std::io;
+
+use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketType, netlink, recv, send, socket};
+
+/// Longer than the pause between two packets of an answer that is being sent.
+const QUIET_MS: u32 = 1_000;
+
+const REQUEST_AND_DUMP: u16 = 0x301;
+const BY_FAMILY: u16 = 20;
+const ERROR: u16 = 2;
+const DONE: u16 = 3;
+const TCP: u8 = 6;
+const ESTABLISHED: u32 = 1 << 1;
+/// The attribute `INET_DIAG_INFO`: a `tcp_info` of linux/tcp.h.
+const INFO: u16 = 2;
+const HEADER: usize = 16;
+const SOCKET: usize = 72;
+/// Of the kernel's own messages, each with at most a page or two.
+const BUFFER: usize = 64 * 1024;
+
+/// Inodes of connections to `port` of this host on which nothing is under way: for a second no byte moved, and the
+/// last word was not a client's. A request that takes long is no idle one.
+pub fn idle(port: u16) -> io::Result<BTreeSet<u64>> {
+    let mut found = BTreeSet::new();
+    for family in [AddressFamily::INET, AddressFamily::INET6] {
+        dump(family, &mut |local, inode, info| {
+            if local == port && is_idle(info) {
+                found.insert(inode);
+            }
+        })?;
+    }
+    Ok(found)
+}
+
+fn is_idle(info: &[u8]) -> bool {
+    let (Some(sent_ms), Some(received_ms)) = (u32_at(info, 44), u32_at(info, 52)) else {
+        return false;
+    };
+    sent_ms.min(received_ms) >= QUIET_MS && sent_ms <= received_ms
+}
+
+fn dump(family: AddressFamily, each: &mut dyn FnMut(u16, u64, &[u8])) -> io::Result<()> {
+    let socket = socket(
+        AddressFamily::NETLINK,
+        SocketType::RAW,
+        Some(netlink::SOCK_DIAG),
+    )?;
+    // `nlmsghdr`, then `inet_diag_req_v2` with an id of zeros: every socket.
+    let mut ask = vec![0; HEADER + 56];
+    let length = u32::try_from(ask.len()).unwrap_or_default();
+    ask[0..4].copy_from_slice(&length.to_ne_bytes());
+    ask[4..6].copy_from_slice(&BY_FAMILY.to_ne_bytes());
+    ask[6..8].copy_from_slice(&REQUEST_AND_DUMP.to_ne_bytes());
+    ask[HEADER] = u8::try_from(family.as_raw()).unwrap_or_default();
+    ask[HEADER + 1] = TCP;
+    ask[HEADER + 2] = 1 << (INFO - 1);
+    ask[HEADER + 4..HEADER + 8].copy_from_slice(&ESTABLISHED.to_ne_bytes());
+    send(&socket, &ask, SendFlags::empty())?;
+    let mut buffer = vec![0; BUFFER];
+    loop {
+        let (_, length) = recv(&socket, &mut buffer[..], RecvFlags::empty())?;
+        let mut rest = buffer.get(..length).unwrap_or_default();
+        while let Some((message, kind, after)) = next_message(rest) {
+            match kind {
+                DONE => return Ok(()),
+                ERROR => {
+                    return Err(io::Error::other(
+                        "the kernel does not support socket diagnostics",
+                    ));
+                }
+                _ => read(message, each),
+            }
+            rest = after;
+        }
+        if length == 0 {
+            return Ok(());
+        }
+    }
+}
+
+/// What the first message carries, its kind, and what follows it.
+fn next_message(bytes: &[u8]) -> Option<(&[u8], u16, &[u8])> {
+    let length = usize::try_from(u32_at(bytes, 0)?).ok()?;
+    let body = bytes.get(HEADER..length)?;
+    let after = bytes.get(length.next_multiple_of(4)..).unwrap_or_default();
+    Some((body, u16_at(bytes, 4)?, after))
+}
+
+/// `inet_diag_msg` and its attributes.
+fn read(message: &[u8], each: &mut dyn FnMut(u16, u64, &[u8])) {
+    let local = message.get(4..6).and_then(|port| port.try_into().ok());
+    let (Some(local), Some(inode)) = (local, u32_at(message, 68)) else {
+        return;
+    };
+    let mut rest = message.get(SOCKET..).unwrap_or_default();
+    while let (Some(length), Some(kind)) = (u16_at(rest, 0), u16_at(rest, 2)) {
+        let length = usize::from(length);
+        let Some(value) = rest.get(4..length) else {
+            return;
+        };
+        if kind == INFO {
+            each(u16::from_be_bytes(local), u64::from(inode), value);
+        }
+        rest = rest.get(length.next_multiple_of(4)..).unwrap_or_default();
+    }
+}
+
+fn u16_at(bytes: &[u8], at: usize) -> Option<u16> {
+    let field = bytes.get(at..at + 2)?;
+    Some(u16::from_ne_bytes(field.try_into().ok()?))
+}
+
+fn u32_at(bytes: &[u8], at: usize) -> Option<u32> {
+    let field = bytes.get(at..at + 4)?;
+    Some(u32::from_ne_bytes(field.try_into().ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read, Write};
+    use std::net::{TcpListener, TcpStream};
+    use std::time::Duration;
+
+    use tokio::time::Instant;
+
+    use super::*;
+
+    /// A `tcp_info` whose last byte was sent and received so long ago.
+    fn info(sent_ms: u32, received_ms: u32) -> Vec<u8> {
+        let mut info = vec![0; 60];
+        info[44..48].copy_from_slice(&sent_ms.to_ne_bytes());
+        info[52..56].copy_from_slice(&received_ms.to_ne_bytes());
+        info
+    }
+
+    #[test]
+    fn pooled_connections_idle_is_who_was_answered_a_while_ago() {
+        assert!(is_idle(&info(5_000, 5_002)));
+        assert!(!is_idle(&info(300, 302)), "it may ask again at once");
+        assert!(!is_idle(&info(9_000, 8_000)), "it waits for its answer");
+        assert!(!is_idle(&info(10, 8_000)), "an answer is being sent");
+        assert!(!is_idle(&[]));
+    }
+
+    #[test]
+    fn the_kernel_tells_of_a_connection_that_rests() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let mut client = TcpStream::connect(("127.0.0.1", port)).unwrap();
+        let (mut served, _) = listener.accept().unwrap();
+        client.write_all(b"question").unwrap();
+        served.read_exact(&mut [0; 8]).unwrap();
+        served.write_all(b"answer").unwrap();
+        client.read_exact(&mut [0; 6]).unwrap();
+        assert_eq!(idle(port).unwrap().len(), 0);
+        let end = Instant::now() + Duration::from_secs(10);
+        while idle(port).unwrap().is_empty() {
+            assert!(Instant::now() < end, "it never rests");
+            std::thread::yield_now();
+        }
+        client.write_all(b"question").unwrap();
+        served.read_exact(&mut [0; 8]).unwrap();
+        assert_eq!(idle(port).unwrap().len(), 0, "it waits for its answer");
+    }
+}

@@ -1,0 +1,235 @@
+//! What a database is started with, beside its binary: as configured, or as the kernel tells of one that runs.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::path::PathBuf;
+
+use rustix::process::{Resource, getrlimit};
+use serde::{Deserialize, Serialize};
+
+use super::proc;
+use crate::session::{Owner, ResourceLimits};
+
+/// Its environment holds secrets, so it is not printed.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Launch {
+    /// Without the program itself.
+    pub arguments: Vec<String>,
+    /// All that the database gets; nothing is inherited.
+    pub environment: BTreeMap<String, String>,
+    pub working_dir: PathBuf,
+    /// Absent: the supervisor's own user.
+    pub owner: Option<Owner>,
+    pub limits: ResourceLimits,
+}
+
+/// Of every session or service manager; no database reads them.
+const NOT_ITS_OWN: [&str; 27] = [
+    "CREDENTIALS_DIRECTORY",
+    "DBUS_SESSION_BUS_ADDRESS",
+    "DEBIAN_FRONTEND",
+    "HOME",
+    "HOSTNAME",
+    "INVOCATION_ID",
+    "JOURNAL_STREAM",
+    "LANG",
+    "LANGUAGE",
+    "LOGNAME",
+    "LS_COLORS",
+    "MAIL",
+    "MANAGERPID",
+    "MEMORY_PRESSURE_WATCH",
+    "MEMORY_PRESSURE_WRITE",
+    "NOTIFY_SOCKET",
+    "OLDPWD",
+    "PATH",
+    "PWD",
+    "SHELL",
+    "SHLVL",
+    "SUDO_COMMAND",
+    "SYSTEMD_EXEC_PID",
+    "TERM",
+    "USER",
+    "WATCHDOG_USEC",
+    "_",
+];
+const NOT_ITS_OWN_BEGIN: [&str; 5] = ["LC_", "PM2_", "SSH_", "SUDO_", "XDG_"];
+
+/// In an argument's name these words announce a secret.
+const SECRET: [&str; 5] = ["pass", "secret", "token", "key", "credential"];
+
+impl Launch {
+    /// As this process was started. `None`: it has ended, or this user may not look into it.
+    pub fn of(pid: u32) -> Option<Self> {
+        let (owner, open_files) = proc::rights(pid)?;
+        // Fewer than we have ourselves says nothing: a database gets all that we may give.
+        let ours = getrlimit(Resource::Nofile).maximum;
+        let open_files = open_files.filter(|files| ours.is_some_and(|ours| *files > ours));
+        Some(Self {
+            arguments: proc::command_line(pid)?.into_iter().skip(1).collect(),
+            environment: proc::environment(pid)?,
+            working_dir: std::fs::read_link(format!("/proc/{pid}/cwd")).ok()?,
+            owner: Some(owner),
+            limits: ResourceLimits {
+                open_files,
+                ..ResourceLimits::default()
+            },
+        })
+    }
+
+    /// Variables that the database may read, as opposed to those of any session.
+    pub fn own_variables(&self) -> impl Iterator<Item = (&String, &String)> {
+        let all = self.environment.iter();
+        all.filter(|(name, _)| is_its_own(name))
+    }
+
+    /// In what a running database differs from what is `wanted`: arguments whole, of variables the names.
+    /// `None`: a start would change nothing.
+    pub fn differs_from(&self, wanted: &Self) -> Option<String> {
+        let mut all = Vec::new();
+        let (runs, asked) = (options(&self.arguments), options(&wanted.arguments));
+        for (words, some, others) in [
+            ("running with", &runs, &asked),
+            ("configured with", &asked, &runs),
+        ] {
+            let only = some.iter().filter(|option| !others.contains(option));
+            let only: Vec<_> = only.map(Opt::to_string).collect();
+            if !only.is_empty() {
+                all.push(format!("{words} {}", only.join(" ")));
+            }
+        }
+        let names = self.environment.keys().chain(wanted.environment.keys());
+        let names: BTreeSet<_> = names
+            .filter(|name| is_its_own(name) || wanted.environment.contains_key(*name))
+            .filter(|name| self.environment.get(*name) != wanted.environment.get(*name))
+            .map(String::as_str)
+            .collect();
+        if !names.is_empty() {
+            let names = names.into_iter().collect::<Vec<_>>().join(", ");
+            all.push(format!("environment variables differ: {names}"));
+        }
+        let asked = wanted.working_dir.canonicalize();
+        let asked = asked.unwrap_or_else(|_| wanted.working_dir.clone());
+        if self.working_dir != asked {
+            let (runs, asked) = (self.working_dir.display(), asked.display());
+            all.push(format!(
+                "running in {runs} instead of the configured {asked}"
+            ));
+        }
+        let user = |launch: &Self| launch.owner.as_ref().map(|owner| owner.user);
+        if let (Some(runs), Some(asked)) = (user(self), user(wanted).or_else(own_user))
+            && runs != asked
+        {
+            all.push(format!(
+                "running as user {runs} instead of the configured user {asked}"
+            ));
+        }
+        (!all.is_empty()).then(|| all.join("; "))
+    }
+}
+
+/// The value of one of these flags, as `--flag value` or `--flag=value`.
+pub fn argument(arguments: &[String], names: &[&str]) -> Option<String> {
+    let pairs = arguments.iter().zip(arguments.iter().skip(1));
+    let apart = pairs
+        .filter(|(flag, _)| names.contains(&flag.as_str()))
+        .map(|(_, value)| value.clone());
+    let joined = arguments.iter().filter_map(|word| {
+        let (flag, value) = word.split_once('=')?;
+        names.contains(&flag).then(|| value.to_owned())
+    });
+    apart.chain(joined).next()
+}
+
+fn own_user() -> Option<u32> {
+    Some(rustix::process::getuid().as_raw())
+}
+
+fn is_its_own(name: &str) -> bool {
+    !NOT_ITS_OWN.contains(&name)
+        && !NOT_ITS_OWN_BEGIN
+            .iter()
+            .any(|begin| name.starts_with(begin))
+}
+
+/// A flag with its values.
+#[derive(PartialEq, Eq)]
+struct Opt(Vec<String>);
+
+/// In the order in which they stand.
+fn options(arguments: &[String]) -> Vec<Opt> {
+    let mut options: Vec<Opt> = Vec::new();
+    for word in arguments {
+        match options.last_mut() {
+            Some(Opt(words)) if !word.starts_with('-') && words[0].starts_with('-') => {
+                words.push(word.clone());
+            }
+            _ => options.push(Opt(vec![word.clone()])),
+        }
+    }
+    options
+}
+
+impl fmt::Display for Opt {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let name = self.0[0].split('=').next().unwrap_or_default();
+        let lower = name.to_ascii_lowercase();
+        let is_secret = lower.starts_with('-') && SECRET.iter().any(|word| lower.contains(word));
+        match is_secret {
+            true => write!(f, "`{name} (hidden)`"),
+            false => write!(f, "`{}`", self.0.join(" ")),
+        }
+    }
+}
+
+impl fmt::Debug for Launch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Launch")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn launch(arguments: &str, environment: &[(&str, &str)]) -> Launch {
+        let own = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
+        Launch {
+            arguments: arguments.split_whitespace().map(str::to_owned).collect(),
+            environment: environment.iter().map(own).collect(),
+            working_dir: PathBuf::from("/srv"),
+            owner: None,
+            limits: ResourceLimits::default(),
+        }
+    }
+
+    #[test]
+    fn one_argument_differs_what_differs_is_named_and_no_secret_with_it() {
+        let runs = launch("-p 9091 --data-dir /a -v", &[("PATH", "/bin"), ("X", "1")]);
+        assert_eq!(runs.differs_from(&runs), None);
+        let same = launch("-v --data-dir /a -p 9091", &[("X", "1")]);
+        assert_eq!(
+            runs.differs_from(&same),
+            None,
+            "order and PATH mean nothing"
+        );
+        let other = launch("-p 9092 --data-dir /a --password horse", &[("X", "2")]);
+        let said = runs.differs_from(&other).unwrap();
+        assert!(
+            said.contains("running with `-p 9091` `-v`; configured with `-p 9092`"),
+            "{said}"
+        );
+        assert!(
+            said.ends_with("environment variables differ: X") && !said.contains("horse"),
+            "{said}"
+        );
+    }
+
+    #[test]
+    fn a_process_tells_what_it_was_started_with() {
+        let own = Launch::of(std::process::id()).unwrap();
+        assert_eq!(own.working_dir, std::env::current_dir().unwrap());
+        assert_eq!(own.differs_from(&own), None);
+        assert!(Launch::of(u32::MAX).is_none());
+    }
+}

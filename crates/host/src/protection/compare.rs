@@ -1,0 +1,126 @@
+//! Compares the restarted database with its baseline, before it returns to rotation.
+
+use std::collections::BTreeSet;
+
+use aegis_updates_core::host_machine::{DataOutcome, Failure};
+
+use super::restart::SETTLE;
+use super::state::{Baseline, Restart, State};
+use super::{Protector, lasting, passing, verdict};
+use crate::adapter::REPLICATED_MODEL;
+use crate::inventory::{Inventory, Loss};
+
+impl Protector {
+    pub(super) async fn compare(&self) -> Result<DataOutcome, Failure> {
+        let state = self.load().await.map_err(passing)?;
+        let mut notes = state.notes.clone();
+        let after = self.observe().await.map_err(passing)?;
+        if let Some(restart) = &state.restart {
+            notes.extend(self.find_losses(restart, &state, after.as_ref()).await?);
+        }
+        self.update(|state| {
+            state.restart = None;
+            state.notes.clear();
+            state.last_known = after.or(state.last_known.take());
+        })
+        .await
+        .map_err(passing)?;
+        Ok(DataOutcome {
+            notes,
+            ..DataOutcome::default()
+        })
+    }
+
+    async fn find_losses(
+        &self,
+        restart: &Restart,
+        state: &State,
+        after: Option<&Baseline>,
+    ) -> Result<Vec<String>, Failure> {
+        let Restart { task, baseline, .. } = restart;
+        let restored = restart.restore.clone().unwrap_or_default();
+        let (expected, mut busy) = expected(baseline, &restored, state.copy_of(task.target));
+        if after.is_some_and(|after| expected.losses(&after.inventory).is_empty()) {
+            return Ok(Vec::new());
+        }
+        let (inventory, changing) = self.sample(SETTLE).await;
+        if !self.adapter.health().await.healthy {
+            return Err(passing(
+                "the database became unhealthy while it was counted".to_owned(),
+            ));
+        }
+        busy.extend(changing);
+        if baseline.replicates && !self.is_holding() {
+            busy.insert(REPLICATED_MODEL.to_owned());
+        }
+        let is_accepted =
+            |loss: &Loss| task.policy.accepts(&loss.model) && !restored.contains(&loss.model);
+        let (accepted, mut losses): (Vec<_>, Vec<_>) = expected
+            .losses(&inventory)
+            .into_iter()
+            .partition(is_accepted);
+        let mut notes: Vec<_> = accepted
+            .iter()
+            .map(|loss| format!("accepted loss of {loss}"))
+            .collect();
+        if task.policy.recovery {
+            notes.extend(
+                losses
+                    .iter()
+                    .map(|loss| format!("less data than at the last count: {loss}")),
+            );
+            return Ok(notes);
+        }
+        // Clients that bypass the balancer may be deleting. The saved copy shows what the binary does.
+        let is_doubtful = |loss: &mut Loss| busy.contains(&loss.model) && loss.error.is_none();
+        let doubtful: Vec<_> = losses.extract_if(.., is_doubtful).collect();
+        if !doubtful.is_empty() {
+            let confirmed = match after.filter(|_| !task.is_rollback && !task.policy.skip_rehearsal)
+            {
+                Some(after) => self.losses_on_saved_copy(task, baseline, after).await.ok(),
+                None => None,
+            };
+            for loss in doubtful {
+                match &confirmed {
+                    Some(confirmed) => {
+                        losses.extend(confirmed.iter().find(|it| it.model == loss.model).cloned())
+                    }
+                    None if loss.emptied => losses.push(loss),
+                    None => notes.push(format!(
+                        "fewer records while clients were changing them: {loss}"
+                    )),
+                }
+            }
+        }
+        match losses.is_empty() {
+            true => Ok(notes),
+            false => Err(lasting(format!(
+                "data is missing after the restart ({})",
+                verdict::list(&losses)
+            ))),
+        }
+    }
+}
+
+/// Returns the inventory that the restarted database should have, and the models that were busy.
+fn expected(
+    baseline: &Baseline,
+    restored: &BTreeSet<String>,
+    copy: Option<&Baseline>,
+) -> (Inventory, BTreeSet<String>) {
+    let (mut inventory, mut busy) = (baseline.inventory.clone(), baseline.busy.clone());
+    for model in restored {
+        inventory.0.remove(model);
+        // Approximate counts from the time of the roll may have expired entirely.
+        if let Some(copy) = copy.filter(|copy| !copy.inventory.is_approximate(model)) {
+            inventory.0.extend(
+                copy.inventory
+                    .0
+                    .get(model)
+                    .map(|count| (model.clone(), count.clone())),
+            );
+            busy.extend(copy.busy.get(model).cloned());
+        }
+    }
+    (inventory, busy)
+}

@@ -1,0 +1,333 @@
+//! Copies of the data directory. They are kept inside it, so that reflinks work. Blocking.
+//!
+//! ```text
+//! DATA_DIR/.aegis-updates-copies/
+//!     DIGEST/    the data as that binary left it before a roll
+//!     newer/     the data as it was before the last rollback
+//!     scratch/   a rehearsal's copy, or a copy that is not complete
+//! ```
+
+use std::fs::{self, DirBuilder, File, Metadata};
+use std::io::ErrorKind;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, chown};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use aegis_updates_core::base::digest::Digest;
+use serde::{Deserialize, Serialize};
+
+use super::describe;
+use crate::binary::install::copy;
+use crate::binary::require_room;
+use crate::data::COPIES;
+use crate::files::{Error, at};
+use crate::{data, files};
+
+pub const DIRECTORY: &str = COPIES;
+pub const NEWER: &str = "newer";
+const SCRATCH: &str = "scratch";
+/// Inside a copy: the restart that it belongs to.
+const ID_FILE: &str = ".aegis-updates-id";
+const COPY_ATTEMPTS: usize = 5;
+/// Ends a cycle of symbolic links.
+const DEPTH_MAX: usize = 32;
+/// Left free for the live database's own writes.
+const RESERVE_BYTES: u64 = 64 << 20;
+
+/// Saves the data of a stopped database, then restores files from an earlier copy.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Save {
+    pub data_dir: PathBuf,
+    pub name: String,
+    /// A repeated job keeps the copy with this id, because the restore may have changed the data.
+    pub id: String,
+    /// The copies of all other binaries are deleted.
+    pub keep: Vec<Digest>,
+    pub restore: Restore,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Restore {
+    pub from: Digest,
+    /// Relative to the data directory.
+    pub files: Vec<String>,
+}
+
+impl Save {
+    pub fn run(&self) -> Result<(), String> {
+        let root = root(&self.data_dir)?;
+        let target = root.join(&self.name);
+        if fs::read_to_string(target.join(ID_FILE)).ok().as_ref() != Some(&self.id) {
+            let is_kept = |path: &PathBuf| {
+                path.ends_with(NEWER)
+                    || self
+                        .keep
+                        .iter()
+                        .any(|binary| path.ends_with(binary.to_string()))
+            };
+            for outdated in files::entries(&root)
+                .map_err(describe)?
+                .iter()
+                .filter(|path| !is_kept(path))
+            {
+                remove(outdated).map_err(describe)?;
+            }
+            let (scratch, _) = copy_to_scratch(&self.data_dir, &self.data_dir)?;
+            self.commit(&scratch, &target).map_err(describe)?;
+        }
+        self.restore(&root.join(self.restore.from.to_string()))
+            .map_err(describe)
+    }
+
+    fn commit(&self, scratch: &Path, target: &Path) -> Result<(), Error> {
+        files::write_durably(&scratch.join(ID_FILE), self.id.as_bytes(), 0o600)?;
+        sync_file_system(scratch)?;
+        remove(target)?;
+        files::rename_durably(scratch, target)
+    }
+
+    fn restore(&self, copy: &Path) -> Result<(), Error> {
+        for name in &self.restore.files {
+            // Without this check, a deleted copy would "restore" an empty model.
+            fs::metadata(copy.join(ID_FILE)).map_err(at("find the copy", copy))?;
+            let (saved, live) = (copy.join(name), self.data_dir.join(name));
+            // A directory may be a mount point or a link to another disk, so only its content goes.
+            match live.is_dir() {
+                true => files::entries(&live)?
+                    .iter()
+                    .try_for_each(|entry| remove(entry))?,
+                false => remove(&live)?,
+            }
+            copy_tree(&saved, &live, 0, &mut Vec::new())?;
+            sync_file_system(if live.exists() { &live } else { &self.data_dir })?;
+        }
+        Ok(())
+    }
+}
+
+pub fn scratch(data_dir: &Path) -> PathBuf {
+    data_dir.join(DIRECTORY).join(SCRATCH)
+}
+
+pub fn remove_scratch(data_dir: &Path) -> Result<(), String> {
+    remove(&root(data_dir)?.join(SCRATCH)).map_err(describe)
+}
+
+/// Copies `source` to the scratch directory. Also returns the files that never stopped changing.
+pub fn copy_to_scratch(source: &Path, data_dir: &Path) -> Result<(PathBuf, Vec<PathBuf>), String> {
+    remove_scratch(data_dir)?;
+    check_room(source, data_dir)?;
+    let scratch = scratch(data_dir);
+    let entries = data_entries(source).map_err(describe)?;
+    let mut torn = Vec::new();
+    let mut copy_all = || {
+        fs::create_dir(&scratch).map_err(at("create", &scratch))?;
+        for entry in &entries {
+            copy_tree(
+                entry,
+                &scratch.join(entry.file_name().unwrap_or_default()),
+                0,
+                &mut torn,
+            )?;
+        }
+        copy_attributes(&fs::metadata(source).map_err(at("read", source))?, &scratch)
+    };
+    if let Err(error) = copy_all() {
+        remove_scratch(data_dir)?;
+        return Err(describe(error));
+    }
+    Ok((scratch, torn))
+}
+
+/// Fails if a copy of `source` would not fit.
+pub fn check_room(source: &Path, data_dir: &Path) -> Result<(), String> {
+    let root = root(data_dir)?;
+    if data::shares_blocks(&root) {
+        return Ok(());
+    }
+    let needed = data_bytes(source).saturating_add(RESERVE_BYTES);
+    require_room(&root, needed, 8).map_err(|error| format!("the data cannot be copied: {error}"))
+}
+
+/// Returns the size of the data, without backups and copies.
+pub fn data_bytes(source: &Path) -> u64 {
+    data_entries(source)
+        .unwrap_or_default()
+        .iter()
+        .map(|entry| size(entry, 0))
+        .sum()
+}
+
+/// Creates the directory of the copies, and rejects one that the database's user planted.
+fn root(data_dir: &Path) -> Result<PathBuf, String> {
+    let root = data_dir.join(DIRECTORY);
+    match DirBuilder::new().mode(0o700).create(&root) {
+        Err(error) if error.kind() != ErrorKind::AlreadyExists => {
+            Err(describe(at("create", &root)(error)))
+        }
+        _ if fs::symlink_metadata(&root).is_ok_and(|found| found.is_dir()) => Ok(root),
+        _ => Err(format!("{} is not a directory", root.display())),
+    }
+}
+
+fn data_entries(directory: &Path) -> Result<Vec<PathBuf>, Error> {
+    let mut entries = files::entries(directory)?;
+    entries.retain(|entry| {
+        let name = entry.file_name().unwrap_or_default().to_string_lossy();
+        !(name == "backups" || name == "lost+found" || name.starts_with(".aegis-updates"))
+    });
+    Ok(entries)
+}
+
+fn size(path: &Path, depth: usize) -> u64 {
+    match fs::metadata(path) {
+        Ok(found) if found.is_dir() && depth < DEPTH_MAX => files::entries(path)
+            .unwrap_or_default()
+            .iter()
+            .map(|entry| size(entry, depth + 1))
+            .sum(),
+        Ok(found) => found.blocks().saturating_mul(512),
+        Err(_) => 0,
+    }
+}
+
+/// Follows symbolic links. A link that was copied as a link would lead a rehearsal to live data.
+fn copy_tree(from: &Path, to: &Path, depth: usize, torn: &mut Vec<PathBuf>) -> Result<(), Error> {
+    let mut copy = || {
+        let found = fs::metadata(from).map_err(at("read", from))?;
+        if found.is_dir() {
+            if depth >= DEPTH_MAX {
+                return Err(at("copy", from)(std::io::Error::other(
+                    "it is nested too deeply",
+                )));
+            }
+            fs::create_dir_all(to).map_err(at("create", to))?;
+            for entry in files::entries(from)? {
+                copy_tree(
+                    &entry,
+                    &to.join(entry.file_name().unwrap_or_default()),
+                    depth + 1,
+                    torn,
+                )?;
+            }
+        } else if !found.is_file() {
+            return Ok(());
+        } else if !copy_file(from, to)? {
+            torn.push(from.to_owned());
+        }
+        copy_attributes(&found, to)
+    };
+    match copy() {
+        // The live database deleted it meanwhile.
+        Err(error) if error.is_not_found() && !from.exists() => Ok(()),
+        result => result,
+    }
+}
+
+/// Returns false if the file changed during every attempt.
+fn copy_file(from: &Path, to: &Path) -> Result<bool, Error> {
+    let stamp = |file: &File| {
+        let found = file.metadata().map_err(at("read", from))?;
+        Ok::<_, Error>((found.len(), found.mtime(), found.mtime_nsec()))
+    };
+    for _ in 0..COPY_ATTEMPTS {
+        let source = File::open(from).map_err(at("open", from))?;
+        let before = stamp(&source)?;
+        let target = File::create(to).map_err(at("create", to))?;
+        copy::fill(&source, &target).map_err(at("copy to", to))?;
+        if before.0 == 0 {
+            // Aegis truncates a file before it rewrites it.
+            #[expect(
+                clippy::disallowed_methods,
+                reason = "the helper process has nothing else to do"
+            )]
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        if stamp(&source)? == before {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+fn copy_attributes(of: &Metadata, to: &Path) -> Result<(), Error> {
+    if rustix::process::geteuid().is_root() {
+        chown(to, Some(of.uid()), Some(of.gid())).map_err(at("set the owner of", to))?;
+    }
+    fs::set_permissions(to, of.permissions()).map_err(at("set the mode of", to))
+}
+
+fn remove(path: &Path) -> Result<(), Error> {
+    let removed = match fs::symlink_metadata(path) {
+        Ok(found) if found.is_dir() => fs::remove_dir_all(path),
+        Ok(_) => fs::remove_file(path),
+        Err(_) => Ok(()),
+    };
+    removed.map_err(at("remove", path))
+}
+
+fn sync_file_system(path: &Path) -> Result<(), Error> {
+    let file = File::open(path).map_err(at("open", path))?;
+    rustix::fs::syncfs(file).map_err(files::errno_at("sync", path))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn repeated_restore_keeps_the_newer_files_and_other_models() {
+        let directory = tempfile::tempdir().unwrap();
+        let data_dir = directory.path().to_owned();
+        let write = |name: &str, text: &str| {
+            fs::create_dir_all(data_dir.join(name).parent().unwrap()).unwrap();
+            fs::write(data_dir.join(name), text).unwrap();
+        };
+        let read = |name: &str| fs::read_to_string(data_dir.join(name)).ok();
+        let old = Digest::of(b"old");
+        let save = |name: &str, id: &str, files: &[&str]| Save {
+            data_dir: data_dir.clone(),
+            name: name.to_owned(),
+            id: id.to_owned(),
+            keep: vec![old],
+            restore: Restore {
+                from: old,
+                files: files.iter().map(ToString::to_string).collect(),
+            },
+        };
+        ["documents/a", "keys", "backups/b"]
+            .iter()
+            .for_each(|name| write(name, "old"));
+        save(&old.to_string(), "1", &[]).run().unwrap();
+        ["documents/a", "documents/b", "keys"]
+            .iter()
+            .for_each(|name| write(name, "new"));
+        for _ in 0..2 {
+            save(NEWER, "2", &["documents"]).run().unwrap();
+            assert_eq!(
+                (read("documents/a").unwrap(), read("documents/b")),
+                ("old".to_owned(), None)
+            );
+            assert_eq!(read("keys").unwrap(), "new");
+            assert_eq!(
+                read(&format!("{DIRECTORY}/newer/documents/a")).unwrap(),
+                "new"
+            );
+        }
+        assert_eq!(read(&format!("{DIRECTORY}/newer/backups/b")), None);
+
+        fs::remove_dir_all(data_dir.join(DIRECTORY).join(old.to_string())).unwrap();
+        assert!(save(NEWER, "3", &["keys"]).run().is_err());
+        assert_eq!(read("keys").unwrap(), "new");
+    }
+
+    #[test]
+    fn scratch_copy_has_no_link_to_live_data() {
+        let (data, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        fs::write(other.path().join("a"), "live").unwrap();
+        std::os::unix::fs::symlink(other.path(), data.path().join("documents")).unwrap();
+        let (scratch, _) = copy_to_scratch(data.path(), data.path()).unwrap();
+        fs::write(scratch.join("documents/a"), "rehearsed").unwrap();
+        assert_eq!(fs::read_to_string(other.path().join("a")).unwrap(), "live");
+    }
+}

@@ -1,0 +1,184 @@
+//! The files through which the daemon and the listener coordinate. Either can restart at any time.
+//!
+//! | File | Written by | Meaning |
+//! |---|---|---|
+//! | `lock` | listener | Locked while a listener runs |
+//! | `active` | listener | The redirect is in place. Without the lock, the listener was killed |
+//! | `lease` | daemon | Touched every second |
+//! | `release` | daemon | The replay may start |
+//! | `report.json`, `error` | listener | The outcome |
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use rustix::fs::{FlockOperation, flock};
+use serde::{Deserialize, Serialize};
+
+use crate::files::at;
+use crate::protection::describe;
+use crate::{files, json_file};
+
+/// Longer than a daemon needs to restart.
+const LEASE: Duration = Duration::from_secs(30);
+
+#[derive(Debug, Clone)]
+pub struct Control {
+    directory: PathBuf,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Report {
+    pub replayed: u64,
+    pub rejected: u64,
+    pub in_doubt: u64,
+    /// Requests that were refused because the store was full. Peers send each write up to three times.
+    pub dropped: u64,
+    /// The listener was killed, so writes went to the database's own port for a while.
+    pub interrupted: bool,
+}
+
+impl Report {
+    /// Statements can hold stored values, so the notes name their directory and never quote them.
+    pub fn notes(&self, skipped: &Path) -> Vec<String> {
+        let Self {
+            replayed,
+            rejected,
+            in_doubt,
+            dropped,
+            interrupted,
+        } = *self;
+        let skipped = skipped.display();
+        let notes = [
+            (replayed > 0).then(|| format!("replicated writes stored and replayed: {replayed}")),
+            (rejected > 0).then(|| format!("replicated writes that the database rejected: {rejected}; see {skipped}")),
+            (in_doubt > 0).then(|| format!("replicated writes that may not have been applied, and were not resent: {in_doubt}; see {skipped}")),
+            (dropped > 0).then(|| format!("replicated writes are missing: the store was full and refused {dropped} requests")),
+            interrupted.then(|| "the write listener was interrupted, so replicated writes may be missing".to_owned()),
+        ];
+        notes.into_iter().flatten().collect()
+    }
+}
+
+impl Control {
+    pub fn new(parent: &Path) -> Self {
+        Self {
+            directory: parent.join("writes"),
+        }
+    }
+
+    pub fn queue_directory(&self) -> PathBuf {
+        self.directory.join("queue")
+    }
+
+    pub fn skipped_directory(&self) -> PathBuf {
+        self.directory.join("skipped")
+    }
+
+    /// Withdraws the release, so that writes are stored.
+    pub fn hold(&self) -> Result<(), String> {
+        self.renew_lease()?;
+        self.remove("release")
+    }
+
+    pub fn release(&self) -> Result<(), String> {
+        self.touch("release")
+    }
+
+    pub fn renew_lease(&self) -> Result<(), String> {
+        self.touch("lease")
+    }
+
+    pub fn is_released(&self) -> bool {
+        let renewed = fs::metadata(self.directory.join("lease")).and_then(|lease| lease.modified());
+        let is_expired = renewed.map_or(true, |at| at.elapsed().is_ok_and(|age| age > LEASE));
+        is_expired || self.directory.join("release").exists()
+    }
+
+    pub fn set_active(&self, active: bool) -> Result<(), String> {
+        if active {
+            self.touch("active")
+        } else {
+            self.remove("active")
+        }
+    }
+
+    pub fn is_active(&self) -> bool {
+        self.directory.join("active").exists()
+    }
+
+    pub fn is_running(&self) -> bool {
+        let lock = File::open(self.directory.join("lock"));
+        lock.is_ok_and(|lock| flock(&lock, FlockOperation::NonBlockingLockShared).is_err())
+    }
+
+    pub fn is_holding(&self) -> bool {
+        self.is_active() && self.is_running()
+    }
+
+    pub fn was_interrupted(&self) -> bool {
+        !self.is_running() && self.is_active()
+    }
+
+    pub fn is_finished(&self) -> bool {
+        !self.is_running() && !self.is_active() && self.pending() == 0
+    }
+
+    pub fn pending(&self) -> usize {
+        fs::read_dir(self.queue_directory()).map_or(0, Iterator::count)
+    }
+
+    /// Returns `None` if another listener runs. Retries, because `is_running` locks for a moment.
+    pub async fn lock(&self) -> Result<Option<File>, String> {
+        self.touch("lock")?;
+        let path = self.directory.join("lock");
+        let lock = File::open(&path)
+            .map_err(at("open", &path))
+            .map_err(describe)?;
+        for _ in 0..10 {
+            if flock(&lock, FlockOperation::NonBlockingLockExclusive).is_ok() {
+                return Ok(Some(lock));
+            }
+            tokio::time::sleep(Duration::from_millis(3)).await;
+        }
+        Ok(None)
+    }
+
+    pub fn report(&self) -> Result<Report, String> {
+        let report = json_file::read(&self.directory.join("report.json"));
+        Ok(report.map_err(describe)?.unwrap_or_default())
+    }
+
+    pub fn save_report(&self, report: &Report) -> Result<(), String> {
+        json_file::write(&self.directory.join("report.json"), report).map_err(describe)
+    }
+
+    pub fn clear_report(&self) -> Result<(), String> {
+        self.renew_lease()?;
+        self.save_report(&Report::default())
+    }
+
+    pub fn record_error(&self, error: &str) {
+        // If this fails too, the daemon reports a timeout.
+        let _ = files::write_durably(&self.directory.join("error"), error.as_bytes(), 0o600);
+    }
+
+    pub fn take_error(&self) -> Option<String> {
+        let error = fs::read_to_string(self.directory.join("error")).ok()?;
+        self.remove("error").ok().map(|()| error)
+    }
+
+    fn touch(&self, name: &str) -> Result<(), String> {
+        let path = self.directory.join(name);
+        let touched = fs::create_dir_all(&self.directory).and_then(|()| File::create(&path));
+        touched
+            .map(drop)
+            .map_err(at("write", &path))
+            .map_err(describe)
+    }
+
+    fn remove(&self, name: &str) -> Result<(), String> {
+        files::remove_durably(&self.directory.join(name)).map_err(describe)
+    }
+}

@@ -1,0 +1,213 @@
+//! A durable, bounded queue with one file per statement. Blocking.
+//!
+//! Statements have no id, so the database cannot detect a duplicate. A file is therefore renamed
+//! before it is sent. One that still has the new name after a crash is reported and never resent.
+
+use std::collections::VecDeque;
+use std::fs;
+use std::path::PathBuf;
+use std::time::SystemTime;
+
+use super::control::{Control, Report};
+use super::upstream::Delivery;
+use crate::files;
+use crate::files::at;
+use crate::protection::describe;
+
+const STORED: &str = "json";
+const SENDING: &str = "sending";
+/// A small file still takes a block.
+const BLOCK_BYTES: u64 = 4096;
+/// Older rejected statements are deleted, so that they cannot fill the disk.
+const SKIPPED_KEPT: usize = 1000;
+
+pub struct Queue {
+    control: Control,
+    /// Sequence number and size on disk, oldest first.
+    entries: VecDeque<(u64, u64)>,
+    next: u64,
+    bytes: u64,
+    bytes_max: u64,
+    report: Report,
+}
+
+impl Queue {
+    pub fn open(control: Control, bytes_max: u64) -> Result<Self, String> {
+        let directory = control.queue_directory();
+        for directory in [&directory, &control.skipped_directory()] {
+            fs::create_dir_all(directory)
+                .map_err(at("create", directory))
+                .map_err(describe)?;
+        }
+        let mut report = control.report()?;
+        report.interrupted |= control.is_active();
+        let mut queue = Self {
+            control,
+            entries: VecDeque::new(),
+            next: 0,
+            bytes: 0,
+            bytes_max,
+            report,
+        };
+        let mut paths = files::entries(&directory).map_err(describe)?;
+        paths.sort();
+        for path in paths {
+            let sequence = path
+                .file_stem()
+                .and_then(|stem| stem.to_str()?.parse::<u64>().ok());
+            match (sequence, path.extension().and_then(|end| end.to_str())) {
+                (Some(sequence), Some(STORED)) => {
+                    let length = fs::metadata(&path).map_or(0, |file| file.len());
+                    queue.append(sequence, length);
+                }
+                (Some(sequence), Some(SENDING)) => queue.skip(sequence, Delivery::InDoubt)?,
+                // A partial write, which the peer never saw acknowledged.
+                _ => files::remove_durably(&path).map_err(describe)?,
+            }
+        }
+        queue.control.save_report(&queue.report)?;
+        queue.control.set_active(false)?;
+        Ok(queue)
+    }
+
+    /// Returns true once the statement is on disk, and false if it was refused.
+    pub fn push(&mut self, statement: &[u8]) -> bool {
+        let length = statement.len() as u64;
+        let fits = self.bytes + length.next_multiple_of(BLOCK_BYTES) <= self.bytes_max;
+        if fits && files::write_durably(&self.path(self.next, STORED), statement, 0o600).is_ok() {
+            self.append(self.next, length);
+            return true;
+        }
+        self.report.dropped += 1;
+        // On a full disk this fails too. The count is saved again after each delivery.
+        let _ = self.control.save_report(&self.report);
+        false
+    }
+
+    /// Marks the oldest statement as being sent and returns it. `finish` must follow.
+    pub fn begin(&mut self) -> Result<Option<Vec<u8>>, String> {
+        let Some(&(sequence, _)) = self.entries.front() else {
+            return self.control.save_report(&self.report).map(|()| None);
+        };
+        let path = self.path(sequence, STORED);
+        let statement = fs::read(&path)
+            .map_err(at("read", &path))
+            .map_err(describe)?;
+        files::rename_durably(&path, &self.path(sequence, SENDING)).map_err(describe)?;
+        Ok(Some(statement))
+    }
+
+    pub fn finish(&mut self, delivery: Delivery) -> Result<(), String> {
+        let Some(&(sequence, size)) = self.entries.front() else {
+            return Ok(());
+        };
+        let sending = self.path(sequence, SENDING);
+        match delivery {
+            Delivery::NotApplied => {
+                return files::rename_durably(&sending, &self.path(sequence, STORED))
+                    .map_err(describe);
+            }
+            Delivery::Applied => {
+                self.report.replayed += 1;
+                files::remove_durably(&sending).map_err(describe)?;
+            }
+            Delivery::Rejected | Delivery::InDoubt => self.skip(sequence, delivery)?,
+        }
+        self.entries.pop_front();
+        self.bytes -= size;
+        self.control.save_report(&self.report)
+    }
+
+    fn append(&mut self, sequence: u64, length: u64) {
+        let size = length.next_multiple_of(BLOCK_BYTES);
+        self.entries.push_back((sequence, size));
+        self.bytes += size;
+        self.next = sequence + 1;
+    }
+
+    /// Counts the statement first, so that a crash cannot hide it.
+    fn skip(&mut self, sequence: u64, delivery: Delivery) -> Result<(), String> {
+        let (count, label) = match delivery {
+            Delivery::Rejected => (&mut self.report.rejected, "rejected"),
+            _ => (&mut self.report.in_doubt, "in-doubt"),
+        };
+        *count += 1;
+        self.control.save_report(&self.report)?;
+        let directory = self.control.skipped_directory();
+        let mut kept = files::entries(&directory).map_err(describe)?;
+        kept.sort();
+        for outdated in kept.iter().rev().skip(SKIPPED_KEPT - 1) {
+            files::remove_durably(outdated).map_err(describe)?;
+        }
+        let now_ms = SystemTime::UNIX_EPOCH
+            .elapsed()
+            .unwrap_or_default()
+            .as_millis();
+        let name = format!("{now_ms}-{sequence:012}-{label}.json");
+        files::rename_durably(&self.path(sequence, SENDING), &directory.join(name))
+            .map_err(describe)
+    }
+
+    fn path(&self, sequence: u64, extension: &str) -> PathBuf {
+        self.control
+            .queue_directory()
+            .join(format!("{sequence:012}.{extension}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn statement_in_flight_at_a_crash_is_reported_and_not_resent() {
+        let directory = tempfile::tempdir().unwrap();
+        let control = Control::new(directory.path());
+        let mut queue = Queue::open(control.clone(), 1 << 20).unwrap();
+        assert!(
+            [b"a", b"b", b"c"]
+                .iter()
+                .all(|statement| queue.push(*statement))
+        );
+        assert_eq!(queue.begin().unwrap().unwrap(), b"a");
+        drop(queue);
+
+        let mut queue = Queue::open(control.clone(), 1 << 20).unwrap();
+        assert!(queue.push(b"d"));
+        let outcomes = [
+            (b"b", Delivery::NotApplied),
+            (b"b", Delivery::Applied),
+            (b"c", Delivery::Rejected),
+            (b"d", Delivery::Applied),
+        ];
+        for (statement, delivery) in outcomes {
+            assert_eq!(queue.begin().unwrap().unwrap(), statement);
+            queue.finish(delivery).unwrap();
+        }
+        assert_eq!(queue.begin().unwrap(), None);
+        let report = control.report().unwrap();
+        assert_eq!(
+            (report.replayed, report.rejected, report.in_doubt),
+            (2, 1, 1)
+        );
+        assert_eq!(
+            files::entries(&control.skipped_directory()).unwrap().len(),
+            2
+        );
+    }
+
+    #[test]
+    fn full_store_refuses_and_reports() {
+        let directory = tempfile::tempdir().unwrap();
+        let control = Control::new(directory.path());
+        let mut queue = Queue::open(control.clone(), 2 * BLOCK_BYTES).unwrap();
+        assert_eq!(
+            [b"a", b"b", b"c"].map(|statement| queue.push(statement)),
+            [true, true, false]
+        );
+        assert_eq!(
+            (control.report().unwrap().dropped, control.pending()),
+            (1, 2)
+        );
+    }
+}

@@ -1,0 +1,127 @@
+//! The nftables rule that sends the peers' connections to the listener.
+//!
+//! The table has the `owner` flag and belongs to an `nft` child process that reads commands from a
+//! pipe. If the listener is killed, the pipe closes, `nft` exits and the kernel deletes the table.
+//! A stale rule can therefore never make the database unreachable.
+
+use std::net::{IpAddr, Ipv4Addr};
+use std::process::Stdio;
+use std::time::Duration;
+
+use tokio::io::AsyncWriteExt;
+use tokio::process::{Child, ChildStdin};
+use tokio::time::{Instant, sleep};
+
+use super::Settings;
+use super::upstream::BYPASS_MARK;
+use crate::protection::helper::{failure, succeed, tool};
+
+const CHAINS: [&str; 2] = ["prerouting", "output"];
+const INSTALL_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub struct Redirect {
+    table: String,
+    nft: Child,
+    commands: ChildStdin,
+}
+
+/// Asks the kernel whether it would accept the rule, without installing it.
+pub async fn probe() -> Result<(), String> {
+    let settings = Settings {
+        database: (Ipv4Addr::LOCALHOST, 1).into(),
+        bind: Ipv4Addr::LOCALHOST.into(),
+        peers: [Ipv4Addr::LOCALHOST.into()].into(),
+    };
+    succeed(
+        tool("nft")
+            .arg("--check")
+            .arg(ruleset("aegis_updates_probe", &settings, 2)),
+    )
+    .await
+}
+
+impl Redirect {
+    pub async fn install(settings: &Settings, port: u16) -> Result<Self, String> {
+        let table = format!("aegis_updates_{}_{port}", settings.database.port());
+        let mut command = tool("nft");
+        // `nft` writes a history file to the home directory.
+        command.arg("--interactive").env("HOME", "/nonexistent");
+        command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(Stdio::piped());
+        let failed = |error| format!("cannot run nft: {error}");
+        let mut nft = command.spawn().map_err(failed)?;
+        let mut commands = nft.stdin.take().ok_or("nft has no input")?;
+        let line = ruleset(&table, settings, port) + "\n";
+        commands.write_all(line.as_bytes()).await.map_err(failed)?;
+        let end = Instant::now() + INSTALL_TIMEOUT;
+        // One line is one transaction, so the table appears together with its rules.
+        while succeed(tool("nft").args(["list", "table", "inet", &table]))
+            .await
+            .is_err()
+        {
+            if Instant::now() >= end {
+                drop(commands);
+                return Err(failure(
+                    "nft",
+                    &nft.wait_with_output().await.map_err(failed)?,
+                ));
+            }
+            sleep(Duration::from_millis(10)).await;
+        }
+        Ok(Self {
+            table,
+            nft,
+            commands,
+        })
+    }
+
+    /// Deletes the rules but keeps the chains, which established connections still need.
+    pub async fn stop_redirecting(&mut self) {
+        let line = format!("flush table inet {}\n", self.table);
+        // If `nft` has exited, the table is gone already.
+        let _ = self.commands.write_all(line.as_bytes()).await;
+    }
+
+    pub async fn remove(mut self) {
+        drop(self.commands);
+        let _ = self.nft.wait().await;
+    }
+}
+
+/// Only new connections match. Connection tracking may start with this table, and would then
+/// treat an established connection as new and break it by redirecting its remaining packets.
+fn ruleset(table: &str, settings: &Settings, port: u16) -> String {
+    let mut commands = vec![format!("add table inet {table} {{ flags owner; }}")];
+    let Settings {
+        database,
+        bind,
+        peers,
+    } = settings;
+    for chain in CHAINS {
+        commands.push(format!(
+            "add chain inet {table} {chain} {{ type nat hook {chain} priority -100; }}"
+        ));
+        for (family, is_ipv4) in [("ip", true), ("ip6", false)] {
+            let sources = peers.iter().filter(|peer| peer.is_ipv4() == is_ipv4);
+            let sources: Vec<_> = sources.map(IpAddr::to_string).collect();
+            // The IPv6 wildcard accepts both families.
+            let is_served = bind.is_ipv4() == is_ipv4 || bind.is_ipv6() && bind.is_unspecified();
+            if sources.is_empty() || !is_served {
+                continue;
+            }
+            let destination = match bind.is_unspecified() {
+                true => "fib daddr type local".to_owned(),
+                false => format!("{family} daddr {bind}"),
+            };
+            commands.push(format!(
+                "add rule inet {table} {chain} meta mark != {BYPASS_MARK} {family} saddr {{ {} }} {destination} \
+                 tcp dport {} tcp flags & (syn | ack) == syn dnat {family} to {family} daddr : {port}",
+                sources.join(", "),
+                database.port(),
+            ));
+        }
+    }
+    commands.join("; ")
+}

@@ -1,0 +1,105 @@
+//! The listener's own connections to the database.
+
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use axum::body::{Body, to_bytes};
+use axum::http::{Request, Response, StatusCode, header};
+use hyper::body::Incoming;
+use hyper::client::conn::http1;
+use hyper_util::rt::TokioIo;
+use serde_json::Value;
+use socket2::SockRef;
+use tokio::net::{TcpSocket, TcpStream};
+use tokio::time::timeout;
+
+use crate::adapter::aegis::inventory::forwarded_for;
+
+pub const QUERY_PATH: &str = "/api/v1/query";
+/// Tells Aegis not to replicate the statement again.
+pub const REPLICATED_HEADER: &str = "x-aegis-replicated";
+/// Exempts a connection from the redirect. On a shared machine our address is also a peer's.
+pub const BYPASS_MARK: u32 = 0xae61;
+
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
+/// Aegis rewrites the whole database file for each statement.
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(120);
+const RESPONSE_MAX: usize = 1 << 20;
+
+pub struct Upstream(pub SocketAddr);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Delivery {
+    Applied,
+    /// The database executed the statement and it failed.
+    Rejected,
+    /// It is safe to send again.
+    NotApplied,
+    /// It was sent, and no response arrived.
+    InDoubt,
+}
+
+impl Upstream {
+    pub async fn is_healthy(&self) -> bool {
+        let request = Request::get("/health").header(header::HOST, self.0.to_string());
+        let Ok(request) = request.body(Body::empty()) else {
+            return false;
+        };
+        let response = timeout(HEALTH_TIMEOUT, self.send(request)).await;
+        matches!(response, Ok(Ok(response)) if response.status().is_success())
+    }
+
+    /// Sends a stored statement. It never adds credentials, so it grants no access that the peer lacked.
+    pub async fn deliver(&self, statement: Vec<u8>) -> Delivery {
+        let request = Request::post(QUERY_PATH)
+            .header(header::HOST, self.0.to_string())
+            .header(header::CONTENT_TYPE, "application/json")
+            .header(REPLICATED_HEADER, "true")
+            .header("x-forwarded-for", forwarded_for());
+        let Ok(request) = request.body(Body::from(statement)) else {
+            return Delivery::NotApplied;
+        };
+        let response = match timeout(DELIVERY_TIMEOUT, self.send(request)).await {
+            Ok(Ok(response)) => response,
+            Ok(Err(delivery)) => return delivery,
+            Err(_) => return Delivery::InDoubt,
+        };
+        match response.status() {
+            StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE => Delivery::NotApplied,
+            status if status.is_success() => {
+                let body = to_bytes(Body::new(response.into_body()), RESPONSE_MAX);
+                let body = timeout(HEALTH_TIMEOUT, body)
+                    .await
+                    .ok()
+                    .and_then(Result::ok);
+                match body.and_then(|body| serde_json::from_slice::<Value>(&body).ok()) {
+                    Some(body) if body["success"] == false => Delivery::Rejected,
+                    _ => Delivery::Applied,
+                }
+            }
+            _ => Delivery::Rejected,
+        }
+    }
+
+    /// On failure, says whether the database may have received the request.
+    pub async fn send(&self, request: Request<Body>) -> Result<Response<Incoming>, Delivery> {
+        let stream = self.connect().await.map_err(|_| Delivery::NotApplied)?;
+        let handshake = http1::handshake(TokioIo::new(stream)).await;
+        let (mut sender, connection) = handshake.map_err(|_| Delivery::NotApplied)?;
+        tokio::spawn(connection);
+        sender
+            .send_request(request)
+            .await
+            .map_err(|_| Delivery::InDoubt)
+    }
+
+    async fn connect(&self) -> io::Result<TcpStream> {
+        let socket = match self.0 {
+            SocketAddr::V4(_) => TcpSocket::new_v4()?,
+            SocketAddr::V6(_) => TcpSocket::new_v6()?,
+        };
+        SockRef::from(&socket).set_mark(BYPASS_MARK)?;
+        socket.connect(self.0).await
+    }
+}

@@ -1,0 +1,102 @@
+//! Protects the database's data during a restart. `docs/data-safety.md` describes the behaviour.
+//!
+//! The daemon makes the decisions ([`verdict`], pure) and sequences the work ([`rehearsal`],
+//! [`restart`], [`compare`], [`replay`]). Work that needs more privileges than the daemon's sandbox grants runs
+//! in a helper process ([`helper`]): trial runs in private namespaces ([`trial`]), copies of the
+//! data directory ([`copies`]), and the listener that stores replicated writes ([`listener`]).
+
+mod compare;
+mod copies;
+pub mod helper;
+mod listener;
+pub mod preview;
+mod rehearsal;
+mod replay;
+mod restart;
+mod state;
+mod trial;
+mod verdict;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use aegis_updates_core::host_machine::{DataEffect, DataOutcome, Failure, FailureKind};
+use tokio_util::sync::CancellationToken;
+
+use self::helper::Helper;
+use super::adapter::Adapter;
+use super::install::Install;
+use super::link::Link;
+use super::process::ProcessManager;
+use super::process::launch::{Launch, argument};
+
+/// Reads how our own supervisor would start the database now. Blocking.
+pub type ConfiguredLaunch = Arc<dyn Fn() -> Option<Launch> + Send + Sync>;
+
+/// Runs the data effects of one host.
+pub struct Protector {
+    pub adapter: Arc<Adapter>,
+    pub process: Arc<dyn ProcessManager>,
+    pub link: Arc<dyn Link>,
+    pub helper: Helper,
+    pub install: Install,
+    /// Directories that hold binaries by digest.
+    pub binaries: Vec<PathBuf>,
+    /// `host:port` of the database.
+    pub address: String,
+    /// Used if the database's arguments name no data directory.
+    pub data_dir: Option<PathBuf>,
+    pub configured_launch: ConfiguredLaunch,
+    /// Cleared once this daemon knows that no replicated writes are stored.
+    pub may_hold_writes: AtomicBool,
+}
+
+impl Protector {
+    pub async fn run(
+        &self,
+        effect: &DataEffect,
+        cancel: &CancellationToken,
+    ) -> Result<DataOutcome, Failure> {
+        let outcome = match effect {
+            DataEffect::Rehearse(task) => {
+                let rehearsed = cancel.run_until_cancelled(self.rehearse(task)).await;
+                let notes = rehearsed.ok_or_else(Failure::cancelled)?.map_err(lasting)?;
+                DataOutcome {
+                    notes,
+                    ..DataOutcome::default()
+                }
+            }
+            DataEffect::Protect(task) => self.protect(task).await.map_err(lasting)?,
+            DataEffect::Compare => self.compare().await?,
+            DataEffect::Replay => self.replay().await.map_err(passing)?,
+        };
+        for note in &outcome.notes {
+            tracing::info!(effect = effect.name(), note);
+        }
+        Ok(outcome)
+    }
+
+    fn data_dir_of(&self, launch: &Launch) -> Option<PathBuf> {
+        let named = argument(&launch.arguments, &["--data-dir", "-d"]);
+        let named = named.map(|directory| launch.working_dir.join(directory));
+        match *self.adapter {
+            Adapter::Aegis(_) => named.or_else(|| self.data_dir.clone()),
+            // Another database may give these flags a different meaning.
+            Adapter::Http(_) => self.data_dir.clone(),
+        }
+    }
+}
+
+fn lasting(detail: String) -> Failure {
+    Failure::new(FailureKind::Lasting, detail)
+}
+
+fn passing(detail: String) -> Failure {
+    Failure::new(FailureKind::Passing, detail)
+}
+
+/// Formats a file error with its cause.
+fn describe(error: super::files::Error) -> String {
+    format!("{error}: {}", error.source)
+}

@@ -1,0 +1,65 @@
+//! Describes, for a plan's preview, which data checks will apply on this host.
+
+use std::time::Duration;
+
+use aegis_updates_core::plans::data_policy::REPLICATED_WRITES;
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+
+use super::helper::{Helper, Job};
+use crate::adapter::Adapter;
+
+/// Any viewer can request a preview, so the work that it causes is limited by a cache.
+const CACHE_LIFETIME: Duration = Duration::from_secs(10);
+
+pub struct DataPreview {
+    adapter: std::sync::Arc<Adapter>,
+    helper: Helper,
+    cache: Mutex<Option<(Instant, Vec<String>)>>,
+}
+
+impl DataPreview {
+    pub fn new(adapter: std::sync::Arc<Adapter>, helper: Helper) -> Self {
+        Self {
+            adapter,
+            helper,
+            cache: Mutex::default(),
+        }
+    }
+
+    pub async fn cautions(&self) -> Vec<String> {
+        let mut cache = self.cache.lock().await;
+        if let Some((_, cautions)) = cache
+            .as_ref()
+            .filter(|(at, _)| at.elapsed() < CACHE_LIFETIME)
+        {
+            return cautions.clone();
+        }
+        let cautions = self.examine().await;
+        *cache = Some((Instant::now(), cautions.clone()));
+        cautions
+    }
+
+    async fn examine(&self) -> Vec<String> {
+        let limits = match self.adapter.inventory_limits().await {
+            Ok(limits) => limits,
+            Err(why) => return vec![format!("data is not checked: {why}")],
+        };
+        let mut cautions = Vec::from_iter(limits.map(str::to_owned));
+        if let Err(why) = self.helper.run::<()>(Job::ProbeSandbox).await {
+            cautions.push(format!(
+                "the rehearsal cannot run ({why}), so plans on this host need --skip-rehearsal"
+            ));
+        }
+        if self.adapter.accepts_replication().await {
+            if let Err(why) = self.helper.run::<()>(Job::ProbeListener).await {
+                cautions.push(format!(
+                    "replicated writes cannot be stored ({why}), so plans on this host need --accept-loss {REPLICATED_WRITES}"
+                ));
+            }
+        } else if matches!(*self.adapter, Adapter::Aegis(_)) {
+            cautions.push("Aegis replicates nothing when users or TLS are configured, so no writes are stored for replay".to_owned());
+        }
+        cautions
+    }
+}

@@ -1,0 +1,365 @@
+//! Rehearses an upgrade or a rollback on copies of the data.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::host_machine::DataTask;
+use aegis_updates_core::plans::data_policy::{DataPolicy, REPLICATED_WRITES};
+
+use super::Protector;
+use super::helper::Job;
+use super::state::{Baseline, State};
+use super::trial::{self, Observed, Step, Trial, TrialResult};
+use super::verdict::{self, RollbackDecision, RollbackFacts};
+use crate::data::Data;
+use crate::files::off_runtime;
+use crate::inventory::{Inventory, Loss};
+use crate::process::Life;
+use crate::process::launch::Launch;
+
+const SKIP_ADVICE: &str = "To proceed without a rehearsal, add --skip-rehearsal";
+
+impl Protector {
+    /// Returns notes for the operator, or the reason to refuse the plan.
+    pub(super) async fn rehearse(&self, task: &DataTask) -> Result<Vec<String>, String> {
+        let Some(live) = self.observe().await? else {
+            let is_unhealthy = self.load().await?.last_known.is_some();
+            let note = "not rehearsed, because the database is unhealthy or cannot be counted";
+            return Ok(Vec::from_iter(
+                (is_unhealthy || task.policy.rehearse_only).then(|| note.to_owned()),
+            ));
+        };
+        self.update(|state| state.last_known = Some(live.clone()))
+            .await?;
+        let unknown = live.inventory.unknown();
+        let unknown = unknown.inspect(|(model, why)| tracing::warn!(model, why, "cannot count"));
+        let unknown: Vec<&str> = unknown.map(|(model, _)| model.as_str()).collect();
+        let not_checked = format!(
+            "not checked, because they cannot be counted: {}",
+            unknown.join(", ")
+        );
+        let mut notes = Vec::from_iter((!unknown.is_empty()).then_some(not_checked));
+        let is_unknown =
+            |model: &&String| !live.inventory.0.contains_key(*model) && *model != REPLICATED_WRITES;
+        let misspelt = task.policy.accept_loss.iter().filter(is_unknown);
+        notes.extend(
+            misspelt.map(|model| {
+                format!("--accept-loss {model} has no effect: there is no such model")
+            }),
+        );
+        let listener = self.check_listener(task, &live).await;
+        let rehearsed = if task.policy.skip_rehearsal {
+            Ok(vec![
+                "the rehearsal was skipped (--skip-rehearsal)".to_owned(),
+            ])
+        } else if task.policy.recovery {
+            Ok(Vec::new())
+        } else if task.is_rollback {
+            let decided = self.rehearse_rollback(task, &live).await;
+            decided.map(|decision| decision.notes)
+        } else {
+            self.rehearse_upgrade(task, &live).await
+        };
+        match (rehearsed, listener) {
+            (Ok(rehearsed), Ok(())) => notes.extend(rehearsed),
+            (Err(first), Err(second)) => return Err(format!("{first}. Also, {second}")),
+            (Err(why), Ok(())) | (Ok(_), Err(why)) => return Err(why),
+        }
+        Ok(notes)
+    }
+
+    async fn rehearse_upgrade(
+        &self,
+        task: &DataTask,
+        live: &Baseline,
+    ) -> Result<Vec<String>, String> {
+        let Some(data_dir) = self.data_dir_of(&live.launch) else {
+            let judged = verdict::judge_upgrade(self.without_data_dir(live)?, &task.policy);
+            return judged
+                .map_err(|refusal| format!("the database runs without --data-dir, so {refusal}"));
+        };
+        let read = self.configured_launch.clone();
+        let launch = off_runtime(move || read())
+            .await
+            .unwrap_or_else(|| live.launch.clone());
+        if self
+            .data_dir_of(&launch)
+            .is_some_and(|next| next != data_dir)
+        {
+            return Err(format!(
+                "the configured data directory is not the one in use. {SKIP_ADVICE}"
+            ));
+        }
+        let current = self.step(live.binary, &live.launch).await?;
+        let mut steps = vec![self.step(task.target, &launch).await?];
+        steps.extend((task.target != live.binary).then(|| current.clone()));
+        let mut result = self.trial(task, live, None, steps.clone()).await?;
+        if !result.live.torn.is_empty() && result.inventory(0).is_err() {
+            result = self.trial(task, live, None, steps.clone()).await?;
+        }
+        let mut losses = result.live.suspected_losses(new_inventory(&result, 0)?);
+        let mut new = 0;
+        // Writes during the copy can look like a loss. Running the current binary on a fresh copy
+        // first gives an exact reference.
+        if losses.iter().any(|loss| !task.policy.accepts(&loss.model)) {
+            steps.insert(0, current);
+            result = self.trial(task, live, None, steps).await?;
+            new = 1;
+            let control = control_inventory(&result)?;
+            let mut volatile = result.live.restart_losses(control);
+            volatile.retain(|loss| losses.iter().any(|first| first.model == loss.model));
+            losses = verdict::merge(control.losses(new_inventory(&result, new)?), volatile);
+        }
+        let mut notes = verdict::judge_upgrade(losses, &task.policy)?;
+        let torn = result.live.torn.iter();
+        notes.extend(torn.map(|model| {
+            format!("{model} not rehearsed: its files kept changing during the copy")
+        }));
+        if task.target != live.binary {
+            notes.extend(rollback_note(
+                new_inventory(&result, new)?,
+                result.inventory(new + 1),
+            ));
+        }
+        Ok(notes)
+    }
+
+    /// Decides what a rollback of a healthy database has to restore.
+    pub(super) async fn rehearse_rollback(
+        &self,
+        task: &DataTask,
+        live: &Baseline,
+    ) -> Result<RollbackDecision, String> {
+        let Some(data_dir) = self.data_dir_of(&live.launch) else {
+            let volatile = self.without_data_dir(live)?;
+            let facts = RollbackFacts {
+                volatile,
+                ..RollbackFacts::default()
+            };
+            return verdict::judge_rollback(&facts, &task.policy);
+        };
+        if self.restores_whole_directory(task.target).await {
+            return Ok(RollbackDecision::default());
+        }
+        let state = self.load().await?;
+        let current = self.step(live.binary, &live.launch).await?;
+        let old = self.old_step(&state, task.target, live).await?;
+        let result = self
+            .trial(task, live, None, vec![current.clone(), old])
+            .await?;
+        let control = control_inventory(&result)?;
+        let unreadable = unreadable(control, result.inventory(1));
+        let mut facts = RollbackFacts {
+            restorable: self.restorable(&state, task.target, &unreadable),
+            volatile: result.live.restart_losses(control),
+            unreadable,
+            unchanged: BTreeSet::new(),
+        };
+        if !facts.restorable.is_empty() {
+            // The same binary reads both sides, so equal content gives equal responses.
+            let step = Step {
+                digests: facts.restorable.clone(),
+                ..current
+            };
+            let saved = self
+                .trial(task, live, Some(task.target), vec![step])
+                .await?;
+            let observed = saved.steps.first().and_then(|step| step.as_ref().ok());
+            for (model, then) in observed
+                .into_iter()
+                .flat_map(|Observed { digests, .. }| digests)
+            {
+                if self.adapter.content_digest(model, &data_dir).await == Ok(*then) {
+                    facts.unchanged.insert(model.clone());
+                }
+            }
+        }
+        verdict::judge_rollback(&facts, &task.policy)
+    }
+
+    /// Decides what to restore when the current binary cannot be trusted to count. Never refuses.
+    pub(super) async fn plan_recovery(
+        &self,
+        task: &DataTask,
+        baseline: &Baseline,
+        is_exact: bool,
+    ) -> Result<RollbackDecision, String> {
+        let state = self.load().await?;
+        if state.copy_of(task.target).is_none() {
+            return Ok(RollbackDecision::default());
+        }
+        let tried = async {
+            let old = self.old_step(&state, task.target, baseline).await?;
+            self.trial(task, baseline, None, vec![old]).await
+        };
+        let mut unreadable = match tried.await {
+            Ok(result) => unreadable(&baseline.inventory, result.inventory(0)),
+            // The copy is as new as the data, so restoring all of it loses nothing.
+            Err(_) if is_exact => baseline.inventory.losses(&Inventory::default()),
+            Err(why) => return Err(why),
+        };
+        // Against an older count, a partial difference may be ordinary deletes.
+        unreadable.retain(|loss| is_exact && !baseline.busy.contains(&loss.model) || loss.emptied);
+        let restorable = self.restorable(&state, task.target, &unreadable);
+        let facts = RollbackFacts {
+            unchanged: if is_exact {
+                restorable.clone()
+            } else {
+                BTreeSet::new()
+            },
+            restorable,
+            unreadable,
+            volatile: Vec::new(),
+        };
+        verdict::judge_rollback(&facts, &DataPolicy::recovery())
+    }
+
+    /// Runs the old and the new binary on the copy from the stop, where no client interferes.
+    pub(super) async fn losses_on_saved_copy(
+        &self,
+        task: &DataTask,
+        before: &Baseline,
+        after: &Baseline,
+    ) -> Result<Vec<Loss>, String> {
+        let steps = vec![
+            self.step(before.binary, &before.launch).await?,
+            self.step(after.binary, &after.launch).await?,
+        ];
+        let result = self.trial(task, before, Some(before.binary), steps).await?;
+        Ok(control_inventory(&result)?.losses(new_inventory(&result, 1)?))
+    }
+
+    /// Whether the roll was made with `--back-up-data`, whose rollback restores everything.
+    pub(super) async fn restores_whole_directory(&self, target: Digest) -> bool {
+        let data = self.data_dir.clone().map(Data::new);
+        off_runtime(move || data.is_some_and(|data| data.is_kept_for(&target))).await
+    }
+
+    fn without_data_dir(&self, live: &Baseline) -> Result<Vec<Loss>, String> {
+        match self.adapter.is_in_memory_without_data_dir() {
+            true => Ok(live.inventory.losses(&Inventory::default())),
+            false => Err(format!(
+                "the rehearsal needs `database.data_dir` in this host's configuration. {SKIP_ADVICE}"
+            )),
+        }
+    }
+
+    pub(super) fn restorable(
+        &self,
+        state: &State,
+        target: Digest,
+        losses: &[Loss],
+    ) -> BTreeSet<String> {
+        let models = losses.iter().map(|loss| loss.model.clone());
+        let has_files = |model: &String| !self.adapter.model_files(model).is_empty();
+        models
+            .filter(|model| state.copy_of(target).is_some() && has_files(model))
+            .collect()
+    }
+
+    /// Our supervisor starts an old binary with the arguments that it last ran with.
+    async fn old_step(
+        &self,
+        state: &State,
+        target: Digest,
+        live: &Baseline,
+    ) -> Result<Step, String> {
+        let read = self.configured_launch.clone();
+        let is_supervised = off_runtime(move || read().is_some()).await;
+        let then = state.copy_of(target).map(|copy| &copy.launch);
+        let then = then.filter(|then| {
+            is_supervised && self.data_dir_of(then) == self.data_dir_of(&live.launch)
+        });
+        self.step(target, then.unwrap_or(&live.launch)).await
+    }
+
+    async fn step(&self, binary: Digest, launch: &Launch) -> Result<Step, String> {
+        let name = binary.to_string();
+        let mut places: Vec<PathBuf> = match self.install.releases() {
+            Some(releases) => vec![releases.join(&name)],
+            None => self.binaries.iter().map(|kept| kept.join(&name)).collect(),
+        };
+        if self
+            .load()
+            .await?
+            .last_known
+            .is_some_and(|known| known.binary == binary)
+        {
+            places.push(self.install.replaced().to_owned());
+        }
+        let release = places.into_iter().find(|place| place.exists());
+        Ok(Step {
+            release: release.ok_or_else(|| {
+                format!(
+                    "binary {} is not on this host. {SKIP_ADVICE}",
+                    binary.short()
+                )
+            })?,
+            launch: launch.clone(),
+            digests: BTreeSet::new(),
+        })
+    }
+
+    /// Runs `steps` on a copy of the live data, or of the copy that `saved` left.
+    async fn trial(
+        &self,
+        task: &DataTask,
+        baseline: &Baseline,
+        saved: Option<Digest>,
+        steps: Vec<Step>,
+    ) -> Result<TrialResult, String> {
+        let ran = async {
+            let running = self.process.running().await.ok().flatten();
+            let trial = Trial {
+                data_dir: self
+                    .data_dir_of(&baseline.launch)
+                    .ok_or("the data directory is unknown")?,
+                saved,
+                steps,
+                address: super::replay::resolve_one(&self.address).await?,
+                memory_bytes: running.and_then(|life| trial::resident_bytes(life.pid)),
+                start_timeout: task.start_timeout,
+                stop_timeout: task.stop_timeout,
+                daemon: Life::of(std::process::id()),
+            };
+            let mut result: TrialResult = self.helper.run(Job::Trial(trial)).await?;
+            result.live.fill_gaps(&baseline.inventory);
+            Ok::<_, String>(result)
+        };
+        ran.await
+            .map_err(|why| format!("the rehearsal cannot run: {why}. {SKIP_ADVICE}"))
+    }
+}
+
+fn new_inventory(result: &TrialResult, step: usize) -> Result<&Inventory, String> {
+    result.inventory(step).map_err(|why| {
+        format!("in the rehearsal, which has no network access to peers, the database {why}")
+    })
+}
+
+fn control_inventory(result: &TrialResult) -> Result<&Inventory, String> {
+    let inventory = result.inventory(0);
+    inventory.map_err(|why| {
+        format!("on a copy of its own data, the running binary {why}. {SKIP_ADVICE}")
+    })
+}
+
+/// An old binary that does not start can read nothing.
+fn unreadable(reference: &Inventory, old: Result<&Inventory, &str>) -> Vec<Loss> {
+    reference.losses(old.unwrap_or(&Inventory::default()))
+}
+
+fn rollback_note(new: &Inventory, old: Result<&Inventory, &str>) -> Option<String> {
+    let problem = match old.map(|old| new.losses(old)) {
+        Ok(losses) if losses.is_empty() => return None,
+        Ok(losses) => format!(
+            "cannot read all that the new one writes ({})",
+            verdict::list(&losses)
+        ),
+        Err(_) => "does not start on the new one's data".to_owned(),
+    };
+    Some(format!(
+        "the old binary {problem}, so a rollback would lose later changes to that data"
+    ))
+}

@@ -1,0 +1,292 @@
+//! The daemon's side of the write listener: starting it, keeping it alive, and reading its report.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use aegis_updates_core::host_machine::{DataOutcome, DataTask};
+use aegis_updates_core::plans::data_policy::REPLICATED_WRITES;
+use futures_util::future::join_all;
+use tokio::net::lookup_host;
+use tokio::time::{Instant, sleep};
+
+use super::Protector;
+use super::helper::Job;
+use super::listener::{Control, Settings};
+use super::state::{Baseline, Hold, RowGaps};
+use super::verdict::accept_flag;
+use crate::process::launch::argument;
+
+const POLL: Duration = Duration::from_millis(25);
+const START_TIMEOUT: Duration = Duration::from_secs(15);
+/// One effect waits this long. The host's state machine repeats it until its own deadline.
+const REPLAY_TIMEOUT: Duration = Duration::from_secs(10);
+/// Writes in flight make row counts differ for a moment, so a difference must persist.
+const ROW_COMPARISONS: usize = 5;
+const ROW_COMPARISON_PAUSE: Duration = Duration::from_millis(200);
+
+impl Protector {
+    fn control(&self) -> Control {
+        Control::new(&self.helper.directory)
+    }
+
+    pub(super) fn is_holding(&self) -> bool {
+        self.control().is_holding()
+    }
+
+    /// Fails before any node is drained if this host needs the listener and cannot run it.
+    pub(super) async fn check_listener(
+        &self,
+        task: &DataTask,
+        live: &Baseline,
+    ) -> Result<(), String> {
+        let checked = async {
+            match self.listener_settings(live).await? {
+                Some(_) => self.helper.run(Job::ProbeListener).await,
+                None => Ok(()),
+            }
+        };
+        checked
+            .await
+            .or_else(|why| without_listener(task, &why).map(drop))
+    }
+
+    /// Redirects replicated writes to the listener. Returns a note if that is impossible but allowed.
+    pub(super) async fn hold_writes(
+        &self,
+        task: &DataTask,
+        baseline: &Baseline,
+    ) -> Result<Option<String>, String> {
+        let held = async {
+            let hold = match self.load().await?.hold {
+                Some(hold) => hold,
+                None => {
+                    let Some(listener) = self.listener_settings(baseline).await? else {
+                        return Ok(());
+                    };
+                    self.helper.run::<()>(Job::ProbeListener).await?;
+                    self.control().clear_report()?;
+                    let row_gaps = self.row_gaps(&RowGaps::new()).await;
+                    let hold = Hold { listener, row_gaps };
+                    self.update(|state| state.hold = Some(hold.clone())).await?;
+                    hold
+                }
+            };
+            self.may_hold_writes.store(true, Ordering::Relaxed);
+            self.control().hold()?;
+            self.await_listener(&hold.listener, START_TIMEOUT, Control::is_holding)
+                .await
+        };
+        match held.await {
+            Ok(()) => Ok(None),
+            Err(why) => without_listener(task, &why).map(Some),
+        }
+    }
+
+    pub(super) async fn replay(&self) -> Result<DataOutcome, String> {
+        let Some(hold) = self.load().await?.hold else {
+            return Ok(DataOutcome::default());
+        };
+        self.update(|state| {
+            state
+                .restart
+                .iter_mut()
+                .for_each(|restart| restart.is_exact = false)
+        })
+        .await?;
+        let control = self.control();
+        control.release()?;
+        self.await_listener(&hold.listener, REPLAY_TIMEOUT, Control::is_finished)
+            .await?;
+        let report = control.report()?;
+        let mut notes = report.notes(&control.skipped_directory());
+        for (peer, tables) in self.row_gaps(&hold.row_gaps).await {
+            let before = hold.row_gaps.get(&peer);
+            for (table, gap) in tables {
+                if before
+                    .and_then(|before| before.get(&table))
+                    .is_none_or(|before| *before != gap)
+                {
+                    let word = if gap < 0 { "fewer" } else { "more" };
+                    notes.push(format!(
+                        "table {table} has {} {word} rows than on {peer}",
+                        gap.abs()
+                    ));
+                }
+            }
+        }
+        self.update(|state| state.hold = None).await?;
+        Ok(DataOutcome {
+            notes,
+            pause: report.dropped > 0,
+            ..DataOutcome::default()
+        })
+    }
+
+    /// Called every second. Renews the listener's lease, and restarts a listener that was killed.
+    pub async fn tend(&self) {
+        if !self.may_hold_writes.swap(false, Ordering::Relaxed) {
+            return;
+        }
+        let tended = async {
+            self.helper.clean_up().await?;
+            let Some(hold) = self.load().await?.hold else {
+                return Ok(());
+            };
+            self.may_hold_writes.store(true, Ordering::Relaxed);
+            let control = self.control();
+            control.renew_lease()?;
+            match control.was_interrupted() {
+                true => self.helper.spawn(Job::Listen(hold.listener)).await,
+                false => Ok(()),
+            }
+        };
+        if let Err(why) = tended.await {
+            tracing::warn!(why, "cannot maintain the data checks");
+        }
+    }
+
+    /// Starts the listener if necessary, and waits until `is_done`.
+    async fn await_listener(
+        &self,
+        settings: &Settings,
+        timeout: Duration,
+        is_done: fn(&Control) -> bool,
+    ) -> Result<(), String> {
+        let (control, end) = (self.control(), Instant::now() + timeout);
+        let mut is_started = false;
+        while !is_done(&control) {
+            if !is_started && !control.is_running() {
+                control.take_error();
+                self.helper.spawn(Job::Listen(settings.clone())).await?;
+                is_started = true;
+            }
+            if let Some(error) = control.take_error() {
+                return Err(error);
+            }
+            if Instant::now() >= end {
+                return Err(format!(
+                    "the write listener has {} statements left",
+                    control.pending()
+                ));
+            }
+            sleep(POLL).await;
+        }
+        Ok(())
+    }
+
+    /// Returns `None` if no peer replicates to this node.
+    async fn listener_settings(&self, baseline: &Baseline) -> Result<Option<Settings>, String> {
+        let arguments = &baseline.launch.arguments;
+        let named = argument(arguments, &["--peers"]).unwrap_or_default();
+        let named = named.split(',').map(|peer| peer.trim().to_owned());
+        let members = self.link.peers().into_iter().map(|peer| peer.address);
+        let names: BTreeSet<String> = named
+            .chain(members)
+            .filter(|peer| !peer.is_empty())
+            .collect();
+        if !baseline.replicates || names.is_empty() {
+            return Ok(None);
+        }
+        let mut peers = BTreeSet::new();
+        // A peer whose name does not resolve may have been removed, and must not block the others.
+        for resolved in join_all(names.iter().map(lookup_host))
+            .await
+            .into_iter()
+            .flatten()
+        {
+            peers.extend(resolved.map(|address| address.ip()));
+        }
+        if peers.is_empty() {
+            return Err("no peer address resolves".to_owned());
+        }
+        // Connections to any loopback address come from these two.
+        if peers.iter().any(IpAddr::is_loopback) {
+            peers.extend([
+                IpAddr::from(Ipv4Addr::LOCALHOST),
+                Ipv6Addr::LOCALHOST.into(),
+            ]);
+        }
+        let database = resolve_one(&self.address).await?;
+        let bind = match argument(arguments, &["--host", "-H"]) {
+            Some(host) => resolve_one(&format!("{host}:0")).await?.ip(),
+            None => database.ip(),
+        };
+        Ok(Some(Settings {
+            database,
+            bind,
+            peers,
+        }))
+    }
+
+    /// Returns the tables whose row count differs from a peer's by the same amount in every
+    /// comparison. Stops early once the differences equal `known`.
+    async fn row_gaps(&self, known: &RowGaps) -> RowGaps {
+        let mut gaps = self.compare_rows().await;
+        for _ in 1..ROW_COMPARISONS {
+            if gaps.is_empty() || gaps == *known {
+                break;
+            }
+            sleep(ROW_COMPARISON_PAUSE).await;
+            let next = self.compare_rows().await;
+            gaps.retain(|peer, tables| {
+                let later = next.get(peer);
+                tables.retain(|table, gap| later.and_then(|later| later.get(table)) == Some(gap));
+                !tables.is_empty()
+            });
+        }
+        gaps
+    }
+
+    async fn compare_rows(&self) -> RowGaps {
+        let peers = self.link.peers();
+        let theirs = join_all(
+            peers
+                .iter()
+                .map(|peer| self.adapter.row_counts(&peer.address)),
+        );
+        let (Some(own), theirs) = tokio::join!(self.adapter.row_counts(&self.address), theirs)
+        else {
+            return RowGaps::new();
+        };
+        let mut gaps = RowGaps::new();
+        for (peer, tables) in peers
+            .iter()
+            .zip(&theirs)
+            .filter_map(|(peer, tables)| Some((peer, tables.as_ref()?)))
+        {
+            for table in own.keys().chain(tables.keys()) {
+                let [ours, theirs] =
+                    [&own, tables].map(|rows| rows.get(table).map_or(0, |n| n.cast_signed()));
+                if ours != theirs {
+                    gaps.entry(peer.name.clone())
+                        .or_default()
+                        .insert(table.clone(), ours - theirs);
+                }
+            }
+        }
+        gaps
+    }
+}
+
+/// Returns a note if the plan may proceed without the listener, and the refusal otherwise.
+fn without_listener(task: &DataTask, why: &str) -> Result<String, String> {
+    let problem =
+        format!("this host cannot store replicated writes while the database is down: {why}");
+    if task.policy.recovery || task.policy.accepts(REPLICATED_WRITES) {
+        return Ok(problem);
+    }
+    let flag = accept_flag(&task.policy, [REPLICATED_WRITES].into_iter());
+    Err(format!("{problem}. To proceed anyway, add {flag}"))
+}
+
+/// Resolves `host:port`, and prefers IPv4 because `localhost` often lists both families.
+pub async fn resolve_one(address: &str) -> Result<SocketAddr, String> {
+    let found = lookup_host(address)
+        .await
+        .map_err(|error| format!("cannot resolve {address}: {error}"))?;
+    found
+        .min_by_key(SocketAddr::is_ipv6)
+        .ok_or_else(|| format!("{address} has no IP address"))
+}

@@ -1,0 +1,276 @@
+//! The data checks around the real restart: the baseline before the stop, and the copy and restore
+//! while the database is down.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::host_machine::{DataOutcome, DataTask, Failure, Protection};
+
+use super::copies::{self, Restore, Save};
+use super::helper::Job;
+use super::state::Restart;
+use super::verdict::RollbackDecision;
+use super::{Protector, describe, lasting};
+use crate::adapter::REPLICATED_MODEL;
+use crate::binary::install::start_lock;
+use crate::files::off_runtime;
+use crate::inventory::Inventory;
+
+/// Aegis retries an outgoing replicated write for 0.6 s. The node is sampled for longer than that
+/// before its stop, so those writes finish.
+pub const SETTLE: Duration = Duration::from_secs(1);
+/// Two rolls in a row can both be rolled back.
+const COPIES_KEPT: usize = 2;
+
+impl Protector {
+    pub(super) async fn protect(&self, task: &DataTask) -> Result<DataOutcome, String> {
+        let mut outcome = DataOutcome::default();
+        let mut is_recovery = task.policy.recovery;
+        match self
+            .prepare_restart(task, &mut outcome, &mut is_recovery)
+            .await
+        {
+            Err(why) if is_recovery => outcome.notes.push(format!("data checks incomplete: {why}")),
+            result => result?,
+        }
+        outcome.protection.holds_writes = self.load().await.is_ok_and(|state| state.hold.is_some());
+        Ok(outcome)
+    }
+
+    async fn prepare_restart(
+        &self,
+        task: &DataTask,
+        outcome: &mut DataOutcome,
+        is_recovery: &mut bool,
+    ) -> Result<(), String> {
+        let state = self.load().await?;
+        let has_leftover = state.restart.is_some();
+        // After a failed update, the current binary's counts may already lack data.
+        let failed = state
+            .restart
+            .filter(|failed| task.is_rollback && task.is_quiesced && failed.is_started);
+        let follows_failure = failed.is_some();
+        if has_leftover && !follows_failure {
+            self.update(|state| state.restart = None).await?;
+        }
+        let live = match follows_failure {
+            true => None,
+            false => self.observe().await?,
+        };
+        let is_live = live.is_some();
+        let is_exact = is_live
+            || failed
+                .as_ref()
+                .is_some_and(|failed| failed.is_exact && state.hold.is_some() == self.is_holding());
+        let Some(mut baseline) = live
+            .or(failed.map(|failed| failed.baseline))
+            .or(state.last_known)
+        else {
+            return Ok(());
+        };
+        *is_recovery |= !is_live;
+        if !is_live && !follows_failure {
+            outcome.notes.push(
+                "the database could not be counted, so an earlier inventory was used".to_owned(),
+            );
+        }
+        let mut task = task.clone();
+        task.policy.recovery = *is_recovery;
+        outcome
+            .notes
+            .extend(self.hold_writes(&task, &baseline).await?);
+        if is_live {
+            (baseline.inventory, baseline.busy) = self.sample(SETTLE).await;
+        }
+        if baseline.replicates && !self.is_holding() {
+            baseline.busy.insert(REPLICATED_MODEL.to_owned());
+        }
+        let restart = Restart {
+            restore: (!task.is_rollback).then(BTreeSet::new),
+            files_done: task.needs_no_copy || self.data_dir_of(&baseline.launch).is_none(),
+            task,
+            baseline,
+            is_exact,
+            is_started: follows_failure,
+        };
+        self.plan_files(restart, is_live, outcome).await
+    }
+
+    /// Decides what is copied and restored, and when.
+    async fn plan_files(
+        &self,
+        mut restart: Restart,
+        is_live: bool,
+        outcome: &mut DataOutcome,
+    ) -> Result<(), String> {
+        if restart.task.is_rollback {
+            self.decide_rollback(&mut restart, is_live, &mut outcome.notes)
+                .await?;
+        }
+        if let Some(data_dir) = self
+            .data_dir_of(&restart.baseline.launch)
+            .filter(|_| !restart.files_done && !restart.task.policy.recovery)
+        {
+            self.helper.run::<()>(Job::CheckRoom(data_dir)).await?;
+        }
+        let can_stay_down = self.process.keeps_down().await.is_ok();
+        outcome.protection = Protection {
+            compares: true,
+            stays_down: can_stay_down && !restart.files_done,
+            holds_writes: false,
+        };
+        self.update(|state| state.restart = Some(restart.clone()))
+            .await?;
+        // This process manager restarts the database at once, so the drained node is copied now.
+        // A restore cannot be done early, and relies on the start lock instead.
+        if !can_stay_down && is_live && !restart.files_done && !restart.may_restore() {
+            self.copy_and_restore(restart).await?;
+        }
+        Ok(())
+    }
+
+    /// Leaves `restore` undecided for an unhealthy database. `before_start` decides once it is down.
+    async fn decide_rollback(
+        &self,
+        restart: &mut Restart,
+        is_live: bool,
+        notes: &mut Vec<String>,
+    ) -> Result<(), String> {
+        let Restart { task, baseline, .. } = restart;
+        if self.restores_whole_directory(task.target).await {
+            baseline.inventory = Inventory::default();
+            restart.files_done = true;
+        } else if is_live && task.policy.skip_rehearsal {
+            // Nothing was measured, so the operator's list says what to restore.
+            let mut accepted = baseline.inventory.losses(&Inventory::default());
+            accepted.retain(|loss| task.policy.accepts(&loss.model));
+            restart.restore = Some(self.restorable(&self.load().await?, task.target, &accepted));
+        } else if is_live {
+            let decision = match self.rehearse_rollback(task, baseline).await {
+                Err(why) if task.policy.recovery => RollbackDecision {
+                    restore: BTreeSet::new(),
+                    notes: vec![format!("data checks incomplete: {why}")],
+                },
+                decided => decided?,
+            };
+            notes.extend(decision.notes);
+            restart.restore = Some(decision.restore);
+        }
+        Ok(())
+    }
+
+    /// Whether this binary must be installed with the start lock, because its data is not in place yet.
+    pub async fn awaits_restore(&self, binary: Digest) -> bool {
+        let restart = self.load().await.unwrap_or_default().restart;
+        restart.is_some_and(|restart| {
+            restart.task.target == binary && !restart.files_done && restart.may_restore()
+        })
+    }
+
+    /// Copies and restores data while the database is down. Safe to repeat.
+    pub async fn before_start(&self, binary: Digest, is_running: bool) -> Result<(), Failure> {
+        // An unreadable state fails the data effects, and must not keep the database down as well.
+        let Some(mut restart) = self.load().await.unwrap_or_default().restart else {
+            return Ok(());
+        };
+        if binary != restart.task.target {
+            if binary != restart.baseline.binary || restart.task.is_rollback || !restart.is_started
+            {
+                return Ok(());
+            }
+            // A host that lost contact with the cluster is rolling back without a plan.
+            restart.task.target = binary;
+            restart.task.is_rollback = true;
+            restart.task.policy.recovery = true;
+            restart.files_done = self.restores_whole_directory(binary).await;
+            restart.restore = None;
+        }
+        let is_recovery = restart.task.policy.recovery;
+        restart.is_started = true;
+        let prepared = match restart.files_done || is_running {
+            true => self.update(|state| state.restart = Some(restart)).await,
+            false => self.copy_and_restore(restart).await,
+        };
+        match prepared {
+            Err(why) if is_recovery => {
+                tracing::error!(
+                    why,
+                    "starting the database without a copy or restore of its data"
+                );
+                let note = format!("data was not copied or restored: {why}");
+                // A full disk must not keep the database down.
+                let _ = self.update(|state| state.notes.push(note)).await;
+                Ok(())
+            }
+            result => result.map_err(lasting),
+        }
+    }
+
+    async fn copy_and_restore(&self, mut restart: Restart) -> Result<(), String> {
+        let data_dir = self
+            .data_dir_of(&restart.baseline.launch)
+            .ok_or("the data directory is unknown")?;
+        if restart.restore.is_none() {
+            let decided = self
+                .plan_recovery(&restart.task, &restart.baseline, restart.is_exact)
+                .await;
+            let decision = decided.unwrap_or_else(|why| RollbackDecision {
+                restore: BTreeSet::new(),
+                notes: vec![format!("data checks incomplete: {why}")],
+            });
+            restart.restore = Some(decision.restore);
+            self.update(|state| {
+                state.restart = Some(restart.clone());
+                state.notes.extend(decision.notes);
+            })
+            .await?;
+        }
+        let Restart { task, baseline, .. } = &restart;
+        let models = restart.restore.clone().unwrap_or_default();
+        let mut kept = self.load().await?.copies;
+        if !task.is_rollback {
+            kept.retain(|copy| copy.binary != baseline.binary);
+            kept.push(baseline.clone());
+            kept.drain(..kept.len().saturating_sub(COPIES_KEPT));
+        }
+        let files = models
+            .iter()
+            .flat_map(|model| self.adapter.model_files(model));
+        let save = Save {
+            name: if task.is_rollback {
+                copies::NEWER.to_owned()
+            } else {
+                baseline.binary.to_string()
+            },
+            id: format!("{}-{}", task.generation, task.target),
+            keep: kept.iter().map(|copy| copy.binary).collect(),
+            restore: Restore {
+                from: task.target,
+                files: files.collect(),
+            },
+            data_dir: data_dir.clone(),
+        };
+        if !save.restore.files.is_empty() {
+            // Nothing may start the database on half-restored files. The start removes the lock.
+            let install = self.install.clone();
+            off_runtime(move || start_lock::lock(&install))
+                .await
+                .map_err(describe)?;
+        }
+        self.helper.run::<()>(Job::Save(save)).await?;
+        let newer = data_dir.join(copies::DIRECTORY).join(copies::NEWER);
+        let restored = |model| {
+            format!(
+                "restored {model} from before the roll; the newer files are in {}",
+                newer.display()
+            )
+        };
+        restart.files_done = true;
+        self.update(|state| {
+            state.notes.extend(models.iter().map(restored));
+            (state.copies, state.restart) = (kept, Some(restart));
+        })
+        .await
+    }
+}

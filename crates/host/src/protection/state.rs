@@ -1,0 +1,150 @@
+//! What the data checks remember across daemon restarts.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::host_machine::DataTask;
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep};
+
+use super::{Protector, describe};
+use crate::binary::Digests;
+use crate::files::off_runtime;
+use crate::inventory::Inventory;
+use crate::json_file;
+use crate::process::Running;
+use crate::process::launch::Launch;
+
+const SAMPLE_PAUSE: Duration = Duration::from_millis(200);
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct State {
+    /// Used when the database is too unhealthy to be counted.
+    pub last_known: Option<Baseline>,
+    /// The restart whose result has not passed the comparison yet.
+    pub restart: Option<Restart>,
+    /// What each saved copy holds, oldest first.
+    pub copies: Vec<Baseline>,
+    /// Set while replicated writes are stored.
+    pub hold: Option<Hold>,
+    /// Findings that no effect has reported yet.
+    pub notes: Vec<String>,
+}
+
+/// The database before a restart.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Baseline {
+    pub binary: Digest,
+    pub launch: Launch,
+    pub inventory: Inventory,
+    /// Models whose counts changed while they were sampled.
+    pub busy: BTreeSet<String>,
+    /// Peers replicate writes to this node.
+    pub replicates: bool,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Restart {
+    pub task: DataTask,
+    pub baseline: Baseline,
+    /// No write has reached the database since the baseline was taken.
+    pub is_exact: bool,
+    /// The models to restore in a rollback. `None` until that is decided.
+    pub restore: Option<BTreeSet<String>>,
+    /// The copy and the restore between stop and start are complete.
+    pub files_done: bool,
+    /// Another binary has been started on the data since the baseline.
+    pub is_started: bool,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Hold {
+    pub listener: super::listener::Settings,
+    /// By how many rows each table differed from each peer's before the restart.
+    pub row_gaps: RowGaps,
+}
+
+/// Own row count minus the peer's, by peer and table.
+pub type RowGaps = BTreeMap<String, BTreeMap<String, i64>>;
+
+/// The launch configuration holds secrets.
+impl std::fmt::Debug for Baseline {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.inventory.fmt(f)
+    }
+}
+
+impl Restart {
+    pub fn may_restore(&self) -> bool {
+        self.restore
+            .as_ref()
+            .is_none_or(|models| !models.is_empty())
+    }
+}
+
+impl State {
+    pub fn copy_of(&self, binary: Digest) -> Option<&Baseline> {
+        self.copies.iter().find(|copy| copy.binary == binary)
+    }
+}
+
+impl Protector {
+    pub(super) async fn load(&self) -> Result<State, String> {
+        let path = self.helper.directory.join("state.json");
+        let state = off_runtime(move || json_file::read(&path)).await;
+        Ok(state.map_err(describe)?.unwrap_or_default())
+    }
+
+    /// Applies a change and persists it. Only one effect runs at a time, so no lock is needed.
+    pub(super) async fn update(&self, change: impl FnOnce(&mut State)) -> Result<(), String> {
+        let mut state = self.load().await?;
+        change(&mut state);
+        let helper = self.helper.clone();
+        off_runtime(move || {
+            helper.create_directory()?;
+            json_file::write(&helper.directory.join("state.json"), &state).map_err(describe)
+        })
+        .await
+    }
+
+    /// Describes the running database. Returns `None` if it is unhealthy or has no inventory.
+    pub(super) async fn observe(&self) -> Result<Option<Baseline>, String> {
+        if !self.adapter.health().await.healthy {
+            return Ok(None);
+        }
+        let inventory = self.adapter.inventory().await;
+        if !inventory.is_usable() {
+            return Ok(None);
+        }
+        let running = Running::find(&*self.process, &std::sync::Arc::new(Digests::default())).await;
+        let running = running.map_err(|error| error.to_string())?;
+        let found =
+            running.and_then(|running| Some((running.digest, Launch::of(running.life.pid)?)));
+        let (binary, launch) =
+            found.ok_or("cannot read the arguments of the database's process")?;
+        Ok(Some(Baseline {
+            binary,
+            launch,
+            inventory,
+            busy: BTreeSet::new(),
+            replicates: self.adapter.accepts_replication().await,
+        }))
+    }
+
+    /// Counts repeatedly for `duration`. Returns the last inventory and the models that changed.
+    pub(super) async fn sample(&self, duration: Duration) -> (Inventory, BTreeSet<String>) {
+        let end = Instant::now() + duration;
+        let (mut last, mut busy) = (self.adapter.inventory().await, BTreeSet::new());
+        loop {
+            sleep(SAMPLE_PAUSE).await;
+            let next = self.adapter.inventory().await;
+            busy.extend(last.differences(&next));
+            last = next;
+            if Instant::now() >= end {
+                return (last, busy);
+            }
+        }
+    }
+}

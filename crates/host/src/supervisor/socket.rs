@@ -1,0 +1,144 @@
+//! The control socket: lines of JSON in, lines of JSON out. What a request does is the keeper's work.
+
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use std::{fs, io};
+
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::{UnixListener, UnixStream};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{MissedTickBehavior, interval, sleep};
+
+use super::wire::{Reply, Request};
+use crate::files;
+
+/// No request or reply comes near this.
+const LINE_MAX: u64 = 64 * 1024;
+/// A daemon that finds no socket makes another supervisor, which ends at the lock: within its patience this one
+/// must be found again.
+const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A request and where its reply goes.
+pub type Command = (Request, oneshot::Sender<Reply>);
+
+pub fn path(data_dir: &Path) -> PathBuf {
+    data_dir.join("supervisor.sock")
+}
+
+/// For as long as the supervisor lives. Where the socket cannot be made, on a full disk for example, or was
+/// removed, it is made again; the database is looked after meanwhile.
+pub async fn serve(data_dir: PathBuf, commands: mpsc::Sender<Command>) {
+    let path = path(&data_dir);
+    let mut failed = false;
+    loop {
+        let at = path.clone();
+        let listening = files::off_runtime(move || listen(&at)).await;
+        match listening.and_then(|(socket, inode)| Ok((UnixListener::from_std(socket)?, inode))) {
+            Ok((listener, inode)) => {
+                failed = false;
+                accept(&listener, &commands, &path, inode).await;
+                continue;
+            }
+            Err(error) if !failed => {
+                tracing::error!(%error, path = %path.display(), "failed to listen on the control socket; the daemon cannot reach the supervisor");
+            }
+            Err(_) => {}
+        }
+        failed = true;
+        sleep(LOOK_INTERVAL).await;
+    }
+}
+
+/// The caller holds the supervisor's lock, so a socket that lies there is a dead supervisor's. Gives its inode.
+fn listen(path: &Path) -> io::Result<(std::os::unix::net::UnixListener, u64)> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        _ => {}
+    }
+    let listener = std::os::unix::net::UnixListener::bind(path)?;
+    listener.set_nonblocking(true)?;
+    fs::set_permissions(path, fs::Permissions::from_mode(0o600))?;
+    Ok((listener, fs::metadata(path)?.ino()))
+}
+
+/// Until its name leads elsewhere.
+async fn accept(
+    listener: &UnixListener,
+    commands: &mpsc::Sender<Command>,
+    path: &Path,
+    inode: u64,
+) {
+    let mut look = interval(LOOK_INTERVAL);
+    look.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        tokio::select! {
+            accepted = listener.accept() => match accepted {
+                Ok((stream, _)) => {
+                    let commands = commands.clone();
+                    tokio::spawn(async move {
+                        // The daemon on the other end may be killed at any time; it asks again.
+                        let _ = converse(stream, &commands).await;
+                    });
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "failed to accept a connection on the control socket");
+                    sleep(Duration::from_millis(100)).await;
+                }
+            },
+            _ = look.tick() => {
+                let found = tokio::fs::metadata(path).await;
+                if found.map(|found| found.ino()).ok() != Some(inode) {
+                    return;
+                }
+            }
+        }
+    }
+}
+
+async fn converse(stream: UnixStream, commands: &mpsc::Sender<Command>) -> io::Result<()> {
+    let (read, mut write) = stream.into_split();
+    let mut read = BufReader::new(read);
+    loop {
+        let mut line = String::new();
+        if (&mut read).take(LINE_MAX).read_line(&mut line).await? == 0 {
+            return Ok(());
+        }
+        let request: Request = serde_json::from_str(&line)?;
+        let Some(reply) = ask(commands, request).await else {
+            return Ok(());
+        };
+        let mut line = serde_json::to_vec(&reply)?;
+        line.push(b'\n');
+        write.write_all(&line).await?;
+    }
+}
+
+/// `None`: the keeper has ended.
+pub async fn ask(commands: &mpsc::Sender<Command>, request: Request) -> Option<Reply> {
+    let (answer, reply) = oneshot::channel();
+    commands.send((request, answer)).await.ok()?;
+    reply.await.ok()
+}
+
+/// One request to the supervisor of this data directory.
+pub async fn call(data_dir: &Path, request: &Request, limit: Duration) -> io::Result<Reply> {
+    let exchange = async {
+        let mut stream = UnixStream::connect(path(data_dir)).await?;
+        let mut line = serde_json::to_vec(request)?;
+        line.push(b'\n');
+        stream.write_all(&line).await?;
+        let mut answer = String::new();
+        BufReader::new(stream.take(LINE_MAX))
+            .read_line(&mut answer)
+            .await?;
+        if answer.is_empty() {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        Ok(serde_json::from_str(&answer)?)
+    };
+    match tokio::time::timeout(limit, exchange).await {
+        Ok(reply) => reply,
+        Err(_) => Err(io::ErrorKind::TimedOut.into()),
+    }
+}

@@ -1,0 +1,93 @@
+//! Why a host does not trust a repository or a release, each reason with its code.
+
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::releases::builders::Doubt;
+use semver::Version;
+use tough::schema::RoleType;
+
+use crate::files as disk;
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error(transparent)]
+    Kept(disk::Error),
+    #[error(
+        "this host requires signed releases, but the cluster no longer trusts any repository; run \
+         `aegis-updates release trust ROOT --at URL`"
+    )]
+    NoRepository,
+    #[error(
+        "the release repository {url} does not match the one in this host's join token; if the cluster's \
+         repository is correct, rejoin this host with a new token"
+    )]
+    OtherRoot { url: String },
+    #[error("this host cannot read the release repository: {0}")]
+    Unread(String),
+    #[error("failed to verify the release repository {url}: {why}")]
+    Untrusted {
+        url: String,
+        why: String,
+        /// Which rule its metadata breaks.
+        code: &'static str,
+    },
+    /// Whoever shows old metadata hides what came after it.
+    #[error(
+        "the {role} metadata of {url} expired on {at}; the publisher must renew it with \
+         `aegis-updates release renew DIRECTORY --key KEY`"
+    )]
+    Expired {
+        url: String,
+        role: RoleType,
+        at: String,
+    },
+    #[error("{digest} is not a signed release in {url}")]
+    Unsigned { digest: Digest, url: String },
+    #[error("the release is signed as version {signed}, but {asked} was requested")]
+    OtherVersion { signed: Version, asked: String },
+    #[error("{version} was revoked by its publisher: {why}")]
+    Revoked { version: Version, why: String },
+    #[error(
+        "{version} can only be installed over {from} or newer, but {running} is running; roll {from} first"
+    )]
+    TooFar {
+        version: Version,
+        from: Version,
+        running: String,
+    },
+    #[error("the publisher has superseded {version} with {by}")]
+    Superseded { version: Version, by: Version },
+    #[error("{version}: {doubt}")]
+    Uncertified { version: Version, doubt: Doubt },
+    #[error("invalid `origins.builders` on this host: {0}")]
+    Builders(String),
+    #[error("invalid `origins.tee_verifiers` on this host: {0}")]
+    Verifiers(String),
+    #[error("{version} is signed for {platform}, but this host is {own}")]
+    OtherPlatform {
+        version: Version,
+        platform: String,
+        own: String,
+    },
+}
+
+impl Error {
+    /// Stable, snake_case: which rule was broken.
+    pub const fn code(&self) -> &'static str {
+        match self {
+            Self::Kept(_) | Self::Unread(_) | Self::Builders(_) | Self::Verifiers(_) => {
+                "repository_unread"
+            }
+            Self::NoRepository => "no_repository",
+            Self::OtherRoot { .. } => "other_root",
+            Self::Untrusted { code, .. } => code,
+            Self::Expired { .. } => "metadata_expired",
+            Self::Unsigned { .. } => "release_unsigned",
+            Self::OtherVersion { .. } => "other_version",
+            Self::Revoked { .. } => "revoked",
+            Self::TooFar { .. } => "too_far",
+            Self::Superseded { .. } => "superseded",
+            Self::Uncertified { doubt, .. } => doubt.code(),
+            Self::OtherPlatform { .. } => "other_platform",
+        }
+    }
+}

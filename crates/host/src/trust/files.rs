@@ -1,0 +1,98 @@
+//! Where the metadata of a release repository comes from: the repository itself, or the log that kept it.
+
+use std::collections::BTreeMap;
+use std::error::Error as StdError;
+use std::fmt;
+use std::future::ready;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use futures_util::stream::once;
+use tough::{Bytes, Transport, TransportError, TransportErrorKind, TransportStream, async_trait};
+use url::Url;
+
+use crate::binary::fetch::source::whole;
+use crate::binary::{Client, Error, Limits};
+
+/// Somebody waits for the answer. `tough` has a limit of its own for each file.
+const LIMITS: Limits = Limits {
+    size_max: 1 << 20,
+    slowest_rate: 4 << 10,
+    window: Duration::from_secs(2),
+    deadline: Duration::from_secs(5),
+};
+
+#[derive(Clone)]
+pub enum Files {
+    Kept(Arc<BTreeMap<String, String>>),
+    Fetched {
+        client: Arc<Client>,
+        /// What came, by name.
+        seen: Arc<Mutex<BTreeMap<String, String>>>,
+    },
+}
+
+impl Files {
+    pub fn from(client: Client) -> Self {
+        Self::Fetched {
+            client: Arc::new(client),
+            seen: Arc::default(),
+        }
+    }
+
+    /// Every file that was asked for and is there.
+    pub fn seen(&self) -> BTreeMap<String, String> {
+        match self {
+            Self::Kept(files) => (**files).clone(),
+            Self::Fetched { seen, .. } => {
+                let seen = seen.lock().unwrap_or_else(PoisonError::into_inner);
+                seen.clone()
+            }
+        }
+    }
+
+    async fn text(&self, url: &Url) -> Result<String, TransportError> {
+        let name = url.path().rsplit('/').next().unwrap_or_default();
+        let absent = || TransportError::new(TransportErrorKind::FileNotFound, url.as_str());
+        let failed = |cause: Box<dyn StdError + Send + Sync>| {
+            TransportError::new_with_cause(TransportErrorKind::Other, url.as_str(), cause)
+        };
+        match self {
+            Self::Kept(files) => files.get(name).cloned().ok_or_else(absent),
+            Self::Fetched { client, seen } => {
+                let origin = client.at(url.as_str());
+                let origin = origin.map_err(|error| failed(error.into()))?;
+                let bytes = whole(&origin, &LIMITS).await.map_err(|error| match error {
+                    // Stores answer 403 for what is not there.
+                    Error::OriginRefused {
+                        status: 403 | 404 | 410,
+                        ..
+                    } => absent(),
+                    Error::Staging(error) if error.is_not_found() => absent(),
+                    error => failed(error.into()),
+                })?;
+                let text = String::from_utf8(bytes).map_err(|error| failed(error.into()))?;
+                let mut seen = seen.lock().unwrap_or_else(PoisonError::into_inner);
+                seen.insert(name.to_owned(), text.clone());
+                Ok(text)
+            }
+        }
+    }
+}
+
+#[async_trait]
+impl Transport for Files {
+    async fn fetch(&self, url: Url) -> Result<TransportStream, TransportError> {
+        let text = self.text(&url).await?;
+        Ok(Box::pin(once(ready(Ok(Bytes::from(text))))))
+    }
+}
+
+impl fmt::Debug for Files {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Kept(_) => "Kept",
+            Self::Fetched { .. } => "Fetched",
+        })
+    }
+}

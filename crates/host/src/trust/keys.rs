@@ -1,0 +1,121 @@
+//! Private keys in files, and what is signed with them by whoever types it.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::releases::builders::Build;
+use aegis_updates_core::releases::certificate::{Certificate, encoded};
+use aegis_updates_core::releases::enclave::Verified;
+use aws_lc_rs::rand::SystemRandom;
+use aws_lc_rs::signature::Ed25519KeyPair;
+use rcgen::KeyPair;
+use rustls::pki_types::PrivatePkcs8KeyDer;
+use rustls::pki_types::pem::PemObject as _;
+use tough::async_trait;
+use tough::key_source::KeySource;
+use tough::sign::{Sign, parse_keypair};
+
+use super::make::Made;
+use crate::binary::verify::digest_of;
+use crate::files::write_durably;
+
+/// A private key in a PEM file, as `openssl genpkey -algorithm ed25519` writes it too.
+#[derive(Debug, Clone)]
+pub struct KeyFile(pub PathBuf);
+
+#[async_trait]
+impl KeySource for KeyFile {
+    async fn as_sign(
+        &self,
+    ) -> Result<Box<dyn Sign>, Box<dyn std::error::Error + Send + Sync + 'static>> {
+        let path = self.0.display();
+        let key = PrivatePkcs8KeyDer::from_pem_file(&self.0);
+        let key =
+            key.map_err(|error| format!("failed to read a private key from {path}: {error}"))?;
+        let parsed = parse_keypair(key.secret_pkcs8_der());
+        Ok(Box::new(
+            parsed.map_err(|error| format!("{path}: {error}"))?,
+        ))
+    }
+
+    async fn write(
+        &self,
+        _: &str,
+        _: &str,
+    ) -> Result<(), Box<dyn std::error::Error + Send + Sync + 'static>> {
+        Err("writing to a key file is not supported".into())
+    }
+}
+
+/// A new key, for this user alone, and its public half in `FILE.pub`. One that is there stays.
+pub fn keygen(path: &Path) -> Made<PathBuf> {
+    if path.exists() {
+        return Err(format!(
+            "{} already exists; refusing to overwrite a key",
+            path.display()
+        ));
+    }
+    // PKCS #8 in its first version: OpenSSL 3.0 does not read the second.
+    let key = Ed25519KeyPair::generate_pkcs8v1(&SystemRandom::new())
+        .map_err(|error| error.to_string())?;
+    let key = KeyPair::try_from(key.as_ref()).map_err(|error| error.to_string())?;
+    let mut public = path.as_os_str().to_owned();
+    public.push(".pub");
+    let public = PathBuf::from(public);
+    let files = [
+        (path, key.serialize_pem(), 0o600),
+        (&public, key.public_key_pem(), 0o644),
+    ];
+    for (path, text, mode) in files {
+        let written = write_durably(path, text.as_bytes(), mode);
+        written.map_err(|error| format!("{error}: {}", error.source))?;
+    }
+    Ok(public)
+}
+
+/// A builder's word that this file came out when it built the source.
+pub async fn certify(
+    file: &Path,
+    builder: &str,
+    (source, commit): (&str, &str),
+    key: &Path,
+) -> Made<Certificate> {
+    let build = Build {
+        file: digest(file)?,
+        builder,
+        source,
+        commit,
+    };
+    signed(build.statement(), key).await
+}
+
+/// A verifier's word that this file was built in a trusted execution environment, as the evidence in another file shows.
+pub async fn attest(file: &Path, verifier: &str, evidence: &Path, key: &Path) -> Made<Certificate> {
+    let verified = Verified {
+        file: digest(file)?,
+        verifier,
+        evidence: digest(evidence)?,
+    };
+    signed(verified.statement(), key).await
+}
+
+/// Of a file that somebody named.
+pub fn digest(path: &Path) -> Made<Digest> {
+    let digest = fs::File::open(path).and_then(|file| digest_of(&file));
+    digest.map_err(|error| format!("{}: {error}", path.display()))
+}
+
+async fn signed(statement: serde_json::Result<Vec<u8>>, key: &Path) -> Made<Certificate> {
+    let statement = statement.map_err(|error| error.to_string())?;
+    let signature = signature(key, &encoded(&statement)).await?;
+    Ok(Certificate::signed(&statement, &signature))
+}
+
+/// By the private key in this file.
+pub async fn signature(key: &Path, message: &[u8]) -> Made<Vec<u8>> {
+    let key = KeyFile(key.to_owned()).as_sign().await;
+    let key = key.map_err(|error| error.to_string())?;
+    let signature = key.sign(message, &SystemRandom::new()).await;
+    signature.map_err(|error| error.to_string())
+}

@@ -1,0 +1,499 @@
+//! Makes a release repository, for whoever has no tool of TUF yet: a plain directory, which any web server can show.
+//! Others can go on with it, as `tuftool` does.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::fs;
+use std::io::ErrorKind;
+use std::num::NonZeroU64;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::releases::manifest::Manifest;
+use aws_lc_rs::rand::SystemRandom;
+use jiff::Timestamp;
+use semver::Version;
+use serde_json::Value;
+use tough::editor::RepositoryEditor;
+use tough::editor::signed::SignedRole;
+use tough::key_source::KeySource;
+use tough::schema::decoded::{Decoded, Hex};
+use tough::schema::key::Key;
+use tough::schema::{KeyHolder, RoleKeys, RoleType, Root, Target};
+use tough::{ExpirationEnforcement, RepositoryLoader, TargetName};
+use url::Url;
+
+use super::keys::KeyFile;
+use super::read::chain;
+
+const SPECIFICATION: &str = "1.0.0";
+
+/// What went wrong, for whoever typed the command.
+pub type Made<T> = Result<T, String>;
+
+/// A repository on this host.
+pub struct Workshop {
+    directory: PathBuf,
+}
+
+impl Workshop {
+    pub const fn new(directory: PathBuf) -> Self {
+        Self { directory }
+    }
+
+    fn metadata(&self) -> PathBuf {
+        self.directory.join("metadata")
+    }
+
+    /// The one to be pinned: `N.root.json` with the highest number.
+    pub fn root(&self) -> Made<PathBuf> {
+        let metadata = self.metadata();
+        let entries = fs::read_dir(&metadata)
+            .map_err(|error| format!("invalid repository {}: {error}", self.directory.display()))?;
+        let number = |path: &Path| {
+            let name = path.file_name()?.to_str()?;
+            name.strip_suffix(".root.json")?.parse::<u64>().ok()
+        };
+        let roots = entries.filter_map(|entry| {
+            let path = entry.ok()?.path();
+            Some((number(&path)?, path))
+        });
+        let newest = roots.max();
+        let newest = newest.ok_or_else(|| format!("no root.json in {}", metadata.display()))?;
+        Ok(newest.1)
+    }
+
+    /// The metadata that leads from any root to the newest releases, by name.
+    pub fn newest(&self) -> Made<BTreeMap<String, String>> {
+        let directory = self.metadata();
+        let unread = |error| format!("{}: {error}", directory.display());
+        let mut names = Vec::new();
+        for entry in fs::read_dir(&directory).map_err(unread)? {
+            let name = entry.map_err(unread)?.file_name();
+            names.push(name.to_string_lossy().into_owned());
+        }
+        let read = |name: String| {
+            let text = fs::read_to_string(directory.join(&name)).map_err(unread)?;
+            Ok((name, text))
+        };
+        newest(names).into_iter().map(read).collect()
+    }
+
+    /// An empty repository. `root_keys`: so many of them, as `threshold` says, must sign another root.
+    pub async fn init(
+        &self,
+        root_keys: &[PathBuf],
+        threshold: u64,
+        keys: &[PathBuf],
+        lasts: Duration,
+    ) -> Made<PathBuf> {
+        if self.metadata().exists() {
+            return Err(format!(
+                "{} already contains a release repository",
+                self.directory.display()
+            ));
+        }
+        let threshold = NonZeroU64::new(threshold).ok_or("the threshold must be at least 1")?;
+        let mut root = Root {
+            spec_version: SPECIFICATION.to_owned(),
+            consistent_snapshot: true,
+            version: NonZeroU64::MIN,
+            expires: in_time(lasts)?,
+            keys: HashMap::new(),
+            roles: HashMap::new(),
+            _extra: HashMap::new(),
+        };
+        let of = [
+            (RoleType::Root, root_keys, threshold),
+            (RoleType::Snapshot, keys, NonZeroU64::MIN),
+            (RoleType::Targets, keys, NonZeroU64::MIN),
+            (RoleType::Timestamp, keys, NonZeroU64::MIN),
+        ];
+        for (role, files, threshold) in of {
+            give(&mut root, role, files, threshold).await?;
+        }
+        self.publish(root, root_keys).await?;
+        let root = self.root()?;
+        let editor = RepositoryEditor::new(&root)
+            .await
+            .map_err(|error| chain(&error))?;
+        self.sign(editor, NonZeroU64::MIN, keys, lasts).await?;
+        Ok(root)
+    }
+
+    async fn publish(&self, root: Root, root_keys: &[PathBuf]) -> Made<()> {
+        let mut may_sign = BTreeSet::new();
+        for file in root_keys {
+            let id = id_of(file).await?.0;
+            let role = root.roles.get(&RoleType::Root);
+            if role.is_some_and(|role| role.keyids.contains(&id)) {
+                may_sign.insert(id.to_vec());
+            }
+        }
+        let role = root.roles.get(&RoleType::Root);
+        let needed = role.map_or(1, |role| role.threshold.get());
+        if (may_sign.len() as u64) < needed {
+            return Err(format!(
+                "not enough root keys: {needed} required, {} given; pass the repository's root keys with `--root-key`",
+                may_sign.len()
+            ));
+        }
+        let (holder, signers) = (KeyHolder::Root(root.clone()), sources(root_keys));
+        let random = SystemRandom::new();
+        let signed = SignedRole::new(root, &holder, &signers, &random);
+        let signed = signed.await.map_err(|error| chain(&error))?;
+        let written = signed.write(self.metadata(), true).await;
+        written.map_err(|error| chain(&error))
+    }
+
+    /// Other keys sign releases from now on. Whoever reads the repository follows the new root to them.
+    pub async fn rotate(
+        &self,
+        root_keys: &[PathBuf],
+        keys: &[PathBuf],
+        lasts: Duration,
+    ) -> Made<()> {
+        let (repository, _) = self.load().await?;
+        let version = next(&repository);
+        let mut root = repository.root().signed.clone();
+        root.version = root.version.saturating_add(1);
+        root.expires = in_time(lasts)?;
+        for role in [RoleType::Snapshot, RoleType::Targets, RoleType::Timestamp] {
+            give(&mut root, role, keys, NonZeroU64::MIN).await?;
+        }
+        let used: Vec<_> = root
+            .roles
+            .values()
+            .flat_map(|role| role.keyids.clone())
+            .collect();
+        root.keys.retain(|id, _| used.contains(id));
+        self.publish(root, root_keys).await?;
+        let editor = RepositoryEditor::from_repo(self.root()?, repository).await;
+        let editor = editor.map_err(|error| chain(&error))?;
+        self.sign(editor, version, keys, lasts).await
+    }
+
+    /// Signs a file as this release, and lays it beside the others.
+    pub async fn add(
+        &self,
+        file: &Path,
+        manifest: &Manifest,
+        keys: &[PathBuf],
+        lasts: Duration,
+    ) -> Made<()> {
+        let mut target = Target::from_path(file)
+            .await
+            .map_err(|error| chain(&error))?;
+        let sha256 = hex::encode(&target.hashes.sha256).parse();
+        let sha256: Digest = sha256.map_err(|_| "invalid SHA-256 digest".to_owned())?;
+        let sha256 = manifest.program.unwrap_or(sha256);
+        let name = format!(
+            "{}-{}-{}",
+            manifest.product, manifest.version, manifest.platform
+        );
+        let (repository, _) = self.load().await?;
+        let signed = Signed::all(&repository);
+        let before = signed.iter().find(|signed| signed.name == name);
+        if before.is_some_and(|before| before.program != sha256) {
+            let version = &manifest.version;
+            return Err(format!(
+                "{version} is already signed with a different binary; use a new version number"
+            ));
+        }
+        let other = |signed: &&Signed| {
+            signed.program == sha256 && signed.manifest.version != manifest.version
+        };
+        if let Some(other) = signed.iter().find(other) {
+            let version = &other.manifest.version;
+            return Err(format!("this binary is already signed as {version}"));
+        }
+        let manifest = &match before {
+            Some(before) => manifest.clone().beside(&before.manifest),
+            None => manifest.clone(),
+        };
+        if manifest.certificates.iter().any(|of| !of.is_of(&sha256)) {
+            return Err(format!(
+                "a certificate does not match {}: either its builder produced a different binary from the source, or \
+                 the certificate is for another release",
+                file.display()
+            ));
+        }
+        let custom = serde_json::to_value(manifest).map_err(|error| error.to_string())?;
+        let Value::Object(custom) = custom else {
+            return Err("the manifest must be a JSON object".to_owned());
+        };
+        target.custom = custom.into_iter().collect();
+        let digest = hex::encode(&target.hashes.sha256);
+        let path = self.directory.join(format!("targets/{digest}.{name}"));
+        let name = TargetName::new(name).map_err(|error| chain(&error))?;
+        let is_new = !path.exists();
+        let copied = fs::copy(file, &path);
+        copied.map_err(|error| format!("failed to copy {}: {error}", file.display()))?;
+        let added = self.edit(keys, lasts, |editor| {
+            let added = editor.add_target(name, target);
+            added.map_err(|error| chain(&error)).map(drop)
+        });
+        let added = added.await;
+        if added.is_err() && is_new {
+            // What was not signed is nobody's release.
+            let _ = fs::remove_file(&path);
+        }
+        added
+    }
+
+    /// Says why a version must not run any more. Its file stays where it is.
+    pub async fn revoke(
+        &self,
+        version: &Version,
+        why: &str,
+        keys: &[PathBuf],
+        lasts: Duration,
+    ) -> Made<()> {
+        self.say(version, "revoked", why, keys, lasts).await
+    }
+
+    /// Says which version is rolled in its place from now on.
+    pub async fn supersede(
+        &self,
+        version: &Version,
+        by: &Version,
+        keys: &[PathBuf],
+        lasts: Duration,
+    ) -> Made<()> {
+        let (repository, _) = self.load().await?;
+        self.named(&repository, by)?;
+        if version == by {
+            return Err(format!("{version} cannot supersede itself"));
+        }
+        let by = by.to_string();
+        self.say(version, "superseded_by", &by, keys, lasts).await
+    }
+
+    /// Every file of a version, with what is said of it.
+    pub(super) fn named(
+        &self,
+        repository: &tough::Repository,
+        version: &Version,
+    ) -> Made<Vec<(TargetName, Target)>> {
+        let is_it = |target: &Target| {
+            let custom = serde_json::to_value(&target.custom).unwrap_or_default();
+            Manifest::read(custom).is_ok_and(|manifest| manifest.version == *version)
+        };
+        let found = repository.all_targets().filter(|(_, target)| is_it(target));
+        let found: Vec<_> = found
+            .map(|(name, target)| (name.clone(), target.clone()))
+            .collect();
+        match found.is_empty() {
+            true => Err(format!(
+                "{} has no release {version}",
+                self.directory.display()
+            )),
+            false => Ok(found),
+        }
+    }
+
+    async fn say(
+        &self,
+        version: &Version,
+        field: &str,
+        what: &str,
+        keys: &[PathBuf],
+        lasts: Duration,
+    ) -> Made<()> {
+        let (repository, _) = self.load().await?;
+        let found = self.named(&repository, version)?;
+        self.edit(keys, lasts, |editor| {
+            for (name, mut target) in found {
+                let what = Value::String(what.to_owned());
+                target.custom.insert(field.to_owned(), what);
+                editor
+                    .add_target(name, target)
+                    .map_err(|error| chain(&error))?;
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// Signs what is there for another while.
+    pub async fn renew(&self, keys: &[PathBuf], lasts: Duration) -> Made<()> {
+        self.edit(keys, lasts, |_| Ok(())).await
+    }
+
+    async fn edit(
+        &self,
+        keys: &[PathBuf],
+        lasts: Duration,
+        change: impl FnOnce(&mut RepositoryEditor) -> Made<()>,
+    ) -> Made<()> {
+        let (repository, root) = self.load().await?;
+        let version = next(&repository);
+        let editor = RepositoryEditor::from_repo(root, repository).await;
+        let mut editor = editor.map_err(|error| chain(&error))?;
+        change(&mut editor)?;
+        self.sign(editor, version, keys, lasts).await
+    }
+
+    pub(super) async fn load(&self) -> Made<(tough::Repository, PathBuf)> {
+        let root = self.root()?;
+        let text = fs::read(&root).map_err(|error| format!("{}: {error}", root.display()))?;
+        let at = |name: &str| {
+            let path = self.directory.join(name);
+            let path = fs::canonicalize(&path).or_else(|error| match error.kind() {
+                ErrorKind::NotFound => {
+                    fs::create_dir_all(&path).and_then(|()| fs::canonicalize(&path))
+                }
+                _ => Err(error),
+            });
+            let path = path.map_err(|error| format!("{}: {error}", self.directory.display()))?;
+            Url::from_directory_path(&path).map_err(|()| format!("invalid path {}", path.display()))
+        };
+        // What has ended is renewed here.
+        let loaded = RepositoryLoader::new(&text, at("metadata")?, at("targets")?)
+            .expiration_enforcement(ExpirationEnforcement::Unsafe)
+            .load()
+            .await;
+        Ok((loaded.map_err(|error| chain(&error))?, root))
+    }
+
+    async fn sign(
+        &self,
+        mut editor: RepositoryEditor,
+        version: NonZeroU64,
+        keys: &[PathBuf],
+        lasts: Duration,
+    ) -> Made<()> {
+        let ends = in_time(lasts)?;
+        editor
+            .snapshot_version(version)
+            .snapshot_expires(ends)
+            .timestamp_version(version)
+            .timestamp_expires(ends);
+        let targets = editor.targets_version(version);
+        let targets = targets.map_err(|error| chain(&error))?;
+        let targets = targets.targets_expires(ends);
+        targets.map_err(|error| chain(&error)).map(drop)?;
+        let signed = editor.sign(&sources(keys)).await;
+        let signed = signed.map_err(|error| match error {
+            tough::error::Error::SigningKeysNotFound { .. }
+            | tough::error::Error::KeysNotFoundInRoot { .. } => {
+                "this key is not authorized to sign releases; pass the repository's current signing key with `--key`"
+                    .to_owned()
+            }
+            error => chain(&error),
+        })?;
+        signed
+            .write(self.metadata())
+            .await
+            .map_err(|error| chain(&error))
+    }
+}
+
+/// Of each role's files the newest, and every root: whoever trusts an old one follows it to the newest.
+pub(super) fn newest(files: impl IntoIterator<Item = String>) -> Vec<String> {
+    let (mut names, mut newest) = (Vec::new(), BTreeMap::new());
+    for name in files {
+        let numbered = name.split_once('.');
+        let numbered = numbered.and_then(|(number, role)| {
+            let number: u64 = number.parse().ok()?;
+            Some((role.to_owned(), number))
+        });
+        match numbered {
+            Some((role, number)) if role != "root.json" => {
+                let known = newest.entry(role).or_insert(number);
+                *known = number.max(*known);
+            }
+            _ => names.push(name),
+        }
+    }
+    let newest = newest.into_iter();
+    names.extend(newest.map(|(role, number)| format!("{number}.{role}")));
+    names
+}
+
+/// A release that is in the repository already.
+struct Signed {
+    name: String,
+    program: Digest,
+    manifest: Manifest,
+}
+
+impl Signed {
+    fn all(repository: &tough::Repository) -> Vec<Self> {
+        let targets = repository.targets().signed.targets.iter();
+        let signed = targets.filter_map(|(name, target)| {
+            let custom = serde_json::to_value(&target.custom).ok()?;
+            let manifest = Manifest::read(custom).ok()?;
+            let file = hex::encode(&target.hashes.sha256).parse().ok()?;
+            Some(Self {
+                name: name.resolved().to_owned(),
+                program: manifest.program.unwrap_or(file),
+                manifest,
+            })
+        });
+        signed.collect()
+    }
+}
+
+/// For all that is signed next: above every version that anybody has seen.
+fn next(repository: &tough::Repository) -> NonZeroU64 {
+    let newest = [
+        repository.targets().signed.version,
+        repository.snapshot().signed.version,
+        repository.timestamp().signed.version,
+    ];
+    let newest = newest.into_iter().max().unwrap_or(NonZeroU64::MIN);
+    newest.saturating_add(1)
+}
+
+async fn id_of(file: &Path) -> Made<(Decoded<Hex>, Key)> {
+    let key = KeyFile(file.to_owned()).as_sign().await;
+    let key = key.map_err(|error| error.to_string())?.tuf_key();
+    let id = key.key_id().map_err(|error| chain(&error))?;
+    Ok((id, key))
+}
+
+/// So many of these keys sign for the role from now on.
+async fn give(
+    root: &mut Root,
+    role: RoleType,
+    files: &[PathBuf],
+    threshold: NonZeroU64,
+) -> Made<()> {
+    let mut keyids = Vec::new();
+    for file in files {
+        let (id, key) = id_of(file).await?;
+        root.keys.insert(id.clone(), key);
+        // One key counts once.
+        if !keyids.contains(&id) {
+            keyids.push(id);
+        }
+    }
+    if (keyids.len() as u64) < threshold.get() {
+        let found = keyids.len();
+        return Err(format!(
+            "the {role} role needs {threshold} distinct keys, but has {found}"
+        ));
+    }
+    let keys = RoleKeys {
+        keyids,
+        threshold,
+        _extra: HashMap::new(),
+    };
+    root.roles.insert(role, keys);
+    Ok(())
+}
+
+fn sources(keys: &[PathBuf]) -> Vec<Box<dyn KeySource>> {
+    let source = |key: &PathBuf| Box::new(KeyFile(key.clone())) as Box<dyn KeySource>;
+    keys.iter().map(source).collect()
+}
+
+/// To the second, as TUF writes times.
+fn in_time(lasts: Duration) -> Made<Timestamp> {
+    let end = Timestamp::now()
+        .as_second()
+        .checked_add_unsigned(lasts.as_secs());
+    let end = end.and_then(|end| Timestamp::from_second(end).ok());
+    end.ok_or_else(|| "the expiry time is too far in the future".to_owned())
+}

@@ -1,0 +1,113 @@
+//! A release repository is copied to where a web server shows it. Readers begin at `timestamp.json`, so that comes last:
+//! whatever it leads to is there by then (TUF 1.0, section 6.2).
+
+use std::fs::{self, File, Permissions};
+use std::io;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+
+use aegis_updates_core::base::digest::Digest;
+use tempfile::NamedTempFile;
+
+use super::keys::digest;
+use super::make::Made;
+use super::read::chain;
+use crate::files::{entries, parent};
+
+const TIMESTAMP: &str = "metadata/timestamp.json";
+
+/// What was done, in a line. Nothing is changed where `to` holds metadata that `from` does not.
+pub fn publish(from: &Path, to: &Path) -> Made<String> {
+    if !from.join(TIMESTAMP).is_file() {
+        return Err(format!(
+            "{} is not a release repository; create one with \
+             `aegis-updates release init DIRECTORY --root-key ROOT_KEY --key KEY`",
+            from.display()
+        ));
+    }
+    let differs = |name: &PathBuf| digest(&from.join(name)) != digest(&to.join(name));
+    if let Some(name) = files(to, "metadata")?.into_iter().find(differs) {
+        return Err(format!(
+            "{} comes from another repository or from a newer copy of this one; sign and publish from that copy",
+            to.join(name).display()
+        ));
+    }
+    let all = [
+        files(from, "targets")?,
+        files(from, "metadata")?,
+        vec![TIMESTAMP.into()],
+    ];
+    let new: Vec<PathBuf> = all.into_iter().flatten().filter(differs).collect();
+    for name in &new {
+        let target = to.join(name);
+        copy(&from.join(name), &target)
+            .map_err(|error| format!("{}: {error}", target.display()))?;
+    }
+    Ok(format!(
+        "published to {}; new files: {}",
+        to.display(),
+        new.len()
+    ))
+}
+
+/// Those that never change, and whose names so begin with a version or a digest. A key that lies among them is left out.
+fn files(repository: &Path, part: &str) -> Made<Vec<PathBuf>> {
+    let directory = repository.join(part);
+    if !directory.exists() {
+        return Ok(Vec::new());
+    }
+    let named = |path: &PathBuf| {
+        let name = path.file_name()?.to_str()?;
+        let (first, _) = name.split_once('.')?;
+        let is_signed = first.parse::<u64>().is_ok() && name.ends_with(".json")
+            || first.parse::<Digest>().is_ok();
+        is_signed.then(|| Path::new(part).join(name))
+    };
+    let all = entries(&directory).map_err(|error| chain(&error))?;
+    Ok(all.iter().filter_map(named).collect())
+}
+
+fn copy(from: &Path, to: &Path) -> io::Result<()> {
+    fs::create_dir_all(parent(to))?;
+    let mut aside = NamedTempFile::new_in(parent(to))?;
+    io::copy(&mut File::open(from)?, &mut aside)?;
+    aside
+        .as_file()
+        .set_permissions(Permissions::from_mode(0o644))?;
+    aside.as_file().sync_all()?;
+    aside.persist(to)?;
+    File::open(parent(to))?.sync_all()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_key_is_published_and_nothing_older_or_half() {
+        let directory = tempfile::tempdir().unwrap();
+        let [own, old, web] = ["own", "old", "web"].map(|name| directory.path().join(name));
+        let write = |path: PathBuf, text: &str| {
+            fs::create_dir_all(parent(&path)).unwrap();
+            fs::write(path, text).unwrap();
+        };
+        let shown = || fs::read_to_string(web.join(TIMESTAMP)).unwrap();
+        for name in [TIMESTAMP, "metadata/1.targets.json", "metadata/root.key"] {
+            write(own.join(name), "1");
+            write(old.join(name), "1");
+        }
+        publish(&own, &web).unwrap();
+        assert!(!web.join("metadata/root.key").exists());
+        let program = format!("targets/{}.aegis", Digest::of(b"2"));
+        for name in [TIMESTAMP, "metadata/2.targets.json", &program] {
+            write(own.join(name), "2");
+        }
+        fs::create_dir_all(web.join(&program)).unwrap();
+        publish(&own, &web).unwrap_err();
+        assert_eq!(shown(), "1", "its program could not be written");
+        fs::remove_dir(web.join(&program)).unwrap();
+        assert!(publish(&own, &web).unwrap().ends_with("new files: 3"));
+        assert!(publish(&old, &web).unwrap_err().contains("newer copy"));
+        assert_eq!(shown(), "2");
+    }
+}

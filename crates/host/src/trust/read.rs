@@ -1,0 +1,416 @@
+//! One reading of a release repository, by TUF 1.0 through `tough`: root after root from the one that is trusted, then
+//! timestamp, snapshot and targets. What it lists for this cluster, with every signature and version checked.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::plans::origins::in_archive;
+use aegis_updates_core::plans::spec::Release;
+use aegis_updates_core::plans::version;
+use aegis_updates_core::releases::builders::Doubt;
+use aegis_updates_core::releases::demands::Demands;
+use aegis_updates_core::releases::manifest::Manifest;
+use aegis_updates_core::releases::platform;
+use aegis_updates_core::releases::quarantine::Revocation;
+use aegis_updates_core::releases::repository::{Advice, Dispute, Metadata, Repository, Versions};
+use jiff::Timestamp;
+use semver::Version;
+use tough::schema::{RoleType, Root, Signed, Target};
+use tough::{ExpirationEnforcement, RepositoryLoader, TargetName};
+use url::Url;
+
+use super::Error;
+use super::files::Files;
+use crate::{binary, files as disk};
+
+/// `tough` notes there when it last ran by the host's clock, and refuses to run earlier. Here the log's time counts.
+const LAST_RUN: &str = "latest_known_time.json";
+
+const UNTRUSTED: &str = "untrusted_repository";
+
+#[derive(Debug, Clone)]
+pub struct Read {
+    pub releases: Vec<Listed>,
+    pub metadata: Metadata,
+    /// When the first of the metadata ends.
+    pub expires_wall_ms: u64,
+    /// The text of the newest root, where the reading led beyond the one with which it began.
+    pub newer_root: Option<String>,
+    /// SHA-256 of the newest.
+    pub root: Digest,
+    /// The host that read it also runs what nobody signed.
+    pub allows_unsigned: bool,
+}
+
+/// A file that somebody signed for this cluster's product.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Listed {
+    pub manifest: Manifest,
+    pub url: String,
+    /// Of the program.
+    pub sha256: Digest,
+    /// Of the file, which may be an archive.
+    pub size: u64,
+    /// Whose certificates count for the host that read it, or why that is not enough.
+    pub builders: Result<BTreeSet<String>, Doubt>,
+}
+
+/// `demands`: whose certificates a release needs.
+pub async fn read(
+    root: &[u8],
+    repository: &Repository,
+    files: Files,
+    directory: &Path,
+    demands: &Demands,
+    wall_ms: u64,
+) -> Result<Read, Error> {
+    let broken = |code, why: String| Error::Untrusted {
+        url: repository.url.clone(),
+        why,
+        code,
+    };
+    let untrusted = |why| broken(UNTRUSTED, why);
+    let below = |name: &str| {
+        let base = repository.url.trim_end_matches('/');
+        Url::parse(&format!("{base}/{name}/")).map_err(|error| untrusted(error.to_string()))
+    };
+    let (metadata_url, targets_url) = (below("metadata")?, below("targets")?);
+    let kept = directory.to_owned();
+    let ready = disk::off_runtime(move || ready(&kept));
+    ready.await.map_err(Error::Kept)?;
+    let first_root = root;
+    let began: Signed<Root> =
+        serde_json::from_slice(root).map_err(|error| untrusted(error.to_string()))?;
+    let loaded = RepositoryLoader::new(&root, metadata_url, targets_url.clone())
+        .transport(files.clone())
+        .datastore(directory)
+        .expiration_enforcement(ExpirationEnforcement::Unsafe)
+        .load()
+        .await
+        .map_err(|error| broken(code(&error), unread(&error)))?;
+    let (root, timestamp) = (&loaded.root().signed, &loaded.timestamp().signed);
+    let (snapshot, targets) = (&loaded.snapshot().signed, &loaded.targets().signed);
+    let (first, role, at) = first_end(&loaded);
+    if first <= wall_ms {
+        return Err(Error::Expired {
+            url: repository.url.clone(),
+            role,
+            at,
+        });
+    }
+    let releases = releases(&loaded, &targets_url, &repository.product, demands);
+    let revoked = releases.iter().filter_map(Listed::revocation).collect();
+    let newer_root = newer_root(&files, &began.signed, root);
+    let newest = newer_root
+        .as_ref()
+        .map_or(first_root, |root| root.as_bytes());
+    Ok(Read {
+        root: Digest::of(newest),
+        metadata: Metadata {
+            versions: Versions {
+                root: root.version.get(),
+                timestamp: timestamp.version.get(),
+                snapshot: snapshot.version.get(),
+                targets: targets.version.get(),
+            },
+            files: files.seen(),
+            revoked,
+            disputed: releases.iter().filter_map(Listed::dispute).collect(),
+            offers: for_everybody(&releases),
+            advice: releases.iter().filter_map(Listed::advice).collect(),
+        },
+        releases,
+        expires_wall_ms: first,
+        newer_root,
+        allows_unsigned: false,
+    })
+}
+
+/// Of this product, the newest first.
+fn releases(
+    loaded: &tough::Repository,
+    targets_url: &Url,
+    product: &str,
+    demands: &Demands,
+) -> Vec<Listed> {
+    let hashed = loaded.root().signed.consistent_snapshot;
+    // What is delegated is signed by others, for paths that say nothing of a product.
+    let targets = loaded.targets().signed.targets.iter();
+    let listed = targets.filter_map(|(name, target)| listed(name, target, targets_url, hashed));
+    let of_it = listed.filter(|listed| listed.manifest.product == product);
+    let judged = of_it.map(|listed| Listed {
+        builders: demands.judge(&listed.manifest, &listed.sha256),
+        ..listed
+    });
+    let mut releases: Vec<Listed> = judged.collect();
+    releases.sort_by(|one, other| other.manifest.version.cmp(&one.manifest.version));
+    // Who skipped an irreversible release would have the data changed by a later one, and believe in a way back.
+    let mut floor = None;
+    for Listed { manifest, .. } in releases.iter_mut().rev() {
+        if manifest.irreversible && manifest.revoked.is_none() && manifest.version.pre.is_empty() {
+            floor = Some(manifest.version.clone());
+        } else if !manifest.irreversible && !manifest.back_up_data {
+            manifest.upgrades_from = manifest.upgrades_from.take().max(floor.clone());
+        }
+    }
+    releases
+}
+
+/// Which attack it would be, if it is one. What was met while a file was read stands beneath what failed then.
+fn code(error: &(dyn std::error::Error + 'static)) -> &'static str {
+    let mut causes = std::iter::successors(Some(error), |error| error.source());
+    let known = causes.find_map(|cause| match cause.downcast_ref() {
+        Some(binary::Error::TooLarge { .. }) => Some("metadata_endless"),
+        _ => cause.downcast_ref().and_then(rule),
+    });
+    known.unwrap_or(UNTRUSTED)
+}
+
+fn rule(error: &tough::error::Error) -> Option<&'static str> {
+    use tough::error::Error as Met;
+    Some(match error {
+        Met::OlderMetadata { .. }
+        | Met::OlderSnapshotInTimestamp { .. }
+        | Met::SnapshotRoleRollback { .. } => "metadata_older",
+        Met::VerifyMetadata { .. }
+        | Met::VerifyRoleMetadata { .. }
+        | Met::VerifyTrustedMetadata { .. } => "metadata_unsigned",
+        Met::VersionMismatch { .. }
+        | Met::HashMismatch { .. }
+        | Met::MetaMissing { .. }
+        | Met::SnapshotTargetsMetaMissing { .. }
+        | Met::SnapshotRoleMissing { .. } => "metadata_mixed",
+        Met::MaxSizeExceeded { .. } | Met::MaxUpdatesExceeded { .. } => "metadata_endless",
+        _ => return None,
+    })
+}
+
+fn unread(error: &tough::error::Error) -> String {
+    match error {
+        tough::error::Error::OlderMetadata { .. } => {
+            "the metadata is older than a version that was already seen".to_owned()
+        }
+        tough::error::Error::VerifyMetadata { .. } => {
+            format!(
+                "the metadata is not signed by the trusted keys ({})",
+                chain(error)
+            )
+        }
+        error => chain(error),
+    }
+}
+
+fn ready(directory: &Path) -> Result<(), disk::Error> {
+    std::fs::create_dir_all(directory).map_err(disk::at("create the directory", directory))?;
+    disk::remove_durably(&directory.join(LAST_RUN))
+}
+
+/// Only those above the first were checked against the one before: another file by the first one's name is anybody's.
+fn newer_root(files: &Files, began: &Root, ended: &Root) -> Option<String> {
+    let is_newer = ended.version > began.version;
+    let name = format!("{}.root.json", ended.version);
+    is_newer.then(|| files.seen().remove(&name)).flatten()
+}
+
+/// When the first of the metadata ends, and which.
+fn first_end(loaded: &tough::Repository) -> (u64, RoleType, String) {
+    let ends = [
+        (RoleType::Root, loaded.root().signed.expires),
+        (RoleType::Timestamp, loaded.timestamp().signed.expires),
+        (RoleType::Snapshot, loaded.snapshot().signed.expires),
+        (RoleType::Targets, loaded.targets().signed.expires),
+    ];
+    let first = ends.iter().min_by_key(|(_, at)| *at).unwrap_or(&ends[0]);
+    let ms = u64::try_from(first.1.as_millisecond()).unwrap_or(0);
+    (ms, first.0, first.1.to_string())
+}
+
+/// The newest come first. Trial releases are for those who name them. Others count only where a cluster is too old for
+/// the newer ones, also where one of these took their place. What is for one cohort stands in nobody's way.
+fn for_everybody(releases: &[Listed]) -> Vec<Release> {
+    let (mut offers, mut newer): (_, Option<&Manifest>) = (Vec::new(), None);
+    for listed in releases {
+        let manifest = &listed.manifest;
+        let is_trial = !manifest.version.pre.is_empty();
+        let helps = match newer {
+            Some(newer) => manifest.upgrades_from < newer.upgrades_from,
+            None => listed.may_begin().is_ok(),
+        };
+        if !is_trial && listed.may_run().is_ok() && helps {
+            offers.push(listed.release());
+            newer = match manifest.cohort {
+                None => Some(manifest),
+                Some(_) => newer,
+            };
+        }
+    }
+    offers
+}
+
+/// `None`: a target that is no release, or one of which this program cannot judge.
+fn listed(name: &TargetName, target: &Target, targets_url: &Url, hashed: bool) -> Option<Listed> {
+    let custom = serde_json::to_value(&target.custom).ok()?;
+    let manifest = Manifest::read(custom).ok()?;
+    let sha256: [u8; 32] = target.hashes.sha256.to_vec().try_into().ok()?;
+    let sha256 = Digest::from_bytes(sha256);
+    // A repository with consistent snapshots (TUF 1.0, section 6.2) has the digest before the file's name.
+    let path = match (hashed, name.resolved().rsplit_once('/')) {
+        (false, _) => name.resolved().to_owned(),
+        (true, None) => format!("{sha256}.{}", name.resolved()),
+        (true, Some((directory, file))) => format!("{directory}/{sha256}.{file}"),
+    };
+    let url = targets_url.join(&path).ok()?;
+    // A name is nobody's way out of the repository.
+    let is_below = url.as_str().starts_with(targets_url.as_str());
+    let program = manifest.program;
+    is_below.then(|| Listed {
+        manifest,
+        url: match program {
+            Some(_) => in_archive(url.as_str(), &sha256),
+            None => url.into(),
+        },
+        sha256: program.unwrap_or(sha256),
+        size: target.length,
+        builders: Ok(BTreeSet::new()),
+    })
+}
+
+impl Read {
+    /// Whether a plan for it may begin where these versions run. What another release took the place of still leads there
+    /// from versions that are too old for that.
+    pub fn may_begin<'a>(
+        &self,
+        listed: &Listed,
+        mut running: impl Iterator<Item = &'a str>,
+    ) -> Result<(), Error> {
+        let Err(Error::Superseded { version, by }) = listed.may_begin() else {
+            return listed.may_begin();
+        };
+        let newer = self.find(&by);
+        let is_too_old = |running| newer.is_some_and(|newer| newer.may_follow(running).is_err());
+        match running.any(is_too_old) {
+            true => Ok(()),
+            false => Err(Error::Superseded { version, by }),
+        }
+    }
+
+    /// The one file of this version for this host.
+    pub fn find(&self, version: &Version) -> Option<&Listed> {
+        let mut same = self.releases.iter().filter(|listed| {
+            let manifest = &listed.manifest;
+            manifest.version.cmp_precedence(version).is_eq() && manifest.platform == platform()
+        });
+        let found = same.next()?;
+        // Two files for one version: somebody would have to guess.
+        same.all(|other| other.sha256 == found.sha256)
+            .then_some(found)
+    }
+}
+
+impl Listed {
+    fn revocation(&self) -> Option<(Digest, Revocation)> {
+        let reason = self.manifest.revoked.clone()?;
+        let version = self.manifest.version.to_string();
+        Some((self.sha256, Revocation { version, reason }))
+    }
+
+    fn dispute(&self) -> Option<(Digest, Dispute)> {
+        let Err(Doubt::Disputed { builder }) = self.builders.clone() else {
+            return None;
+        };
+        let version = self.manifest.version.to_string();
+        Some((self.sha256, Dispute { version, builder }))
+    }
+
+    fn advice(&self) -> Option<(Digest, Advice)> {
+        let not_before = self.manifest.not_before.as_deref();
+        let not_before = not_before.and_then(|text| text.parse::<Timestamp>().ok());
+        let advice = Advice {
+            cohort: self.manifest.cohort.clone(),
+            not_before_wall_ms: not_before.and_then(|at| at.as_millisecond().try_into().ok()),
+        };
+        (advice != Advice::default()).then_some((self.sha256, advice))
+    }
+
+    /// As plans have it.
+    pub fn release(&self) -> Release {
+        Release {
+            version: self.manifest.version.clone(),
+            url: self.url.clone(),
+            sha256: self.sha256,
+            upgrades_from: self.manifest.upgrades_from.clone(),
+            back_up_data: self.manifest.back_up_data,
+            hard_fork: self.manifest.hard_fork,
+            irreversible: self.manifest.irreversible,
+        }
+    }
+
+    /// Whether it can be put in place of this version.
+    pub fn may_follow(&self, running: &str) -> Result<(), Error> {
+        let from = self.manifest.upgrades_from.as_ref();
+        match from.filter(|from| version::is_newer(from, running)) {
+            None => Ok(()),
+            Some(from) => Err(Error::TooFar {
+                version: self.manifest.version.clone(),
+                from: from.clone(),
+                running: running.to_owned(),
+            }),
+        }
+    }
+
+    /// Whether a plan for it may begin. One that has begun ends, though another release takes its place meanwhile.
+    pub fn may_begin(&self) -> Result<(), Error> {
+        self.may_run()?;
+        match &self.manifest.superseded_by {
+            None => Ok(()),
+            Some(by) => Err(Error::Superseded {
+                version: self.manifest.version.clone(),
+                by: by.clone(),
+            }),
+        }
+    }
+
+    pub fn may_run(&self) -> Result<(), Error> {
+        let Manifest {
+            version,
+            platform: signed,
+            revoked,
+            ..
+        } = &self.manifest;
+        if let Some(why) = revoked {
+            return Err(Error::Revoked {
+                version: version.clone(),
+                why: why.clone(),
+            });
+        }
+        if *signed != platform() {
+            return Err(Error::OtherPlatform {
+                version: version.clone(),
+                platform: signed.clone(),
+                own: platform(),
+            });
+        }
+        match &self.builders {
+            Err(doubt) => Err(Error::Uncertified {
+                version: version.clone(),
+                doubt: doubt.clone(),
+            }),
+            Ok(_) => Ok(()),
+        }
+    }
+}
+
+/// An error with what caused it, each said once.
+pub fn chain(error: &dyn std::error::Error) -> String {
+    let mut text = error.to_string();
+    let mut at = error.source();
+    while let Some(cause) = at {
+        let cause_text = cause.to_string();
+        if !text.contains(&cause_text) {
+            text = format!("{text}: {cause_text}");
+        }
+        at = cause.source();
+    }
+    text
+}

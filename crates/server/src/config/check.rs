@@ -1,0 +1,231 @@
+//! What a well-formed configuration may not say. Every problem is found, not the first only.
+
+use std::fmt;
+use std::net::{IpAddr, SocketAddr};
+
+use aegis_updates_core::base::duration::Millis;
+use aegis_updates_core::plans::origins::Origins;
+
+use super::Config;
+use super::database::{Adapter, Database, Manager};
+
+/// The grace must outlast what is no loss of quorum but an election: three times its worst.
+const GRACE_IN_WORST_ELECTIONS: u64 = 3;
+/// A follower's lease and a random timeout, each at most the longest timeout; the votes take far less.
+const WORST_ELECTION_IN_TIMEOUTS: u64 = 2;
+
+/// A key, and why its value is refused.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Problem {
+    pub key: &'static str,
+    pub why: String,
+}
+
+pub fn check(config: &Config) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    listeners(config, &mut problems);
+    timing(config, &mut problems);
+    database(config, &mut problems);
+    if let Some(proxy) = &config.origins.proxy
+        && !is_http(proxy)
+    {
+        let why = "must have the form http://host:port";
+        problems.push(Problem::new("origins.proxy", why));
+    }
+    if let Err(refused) = Origins::parse(&config.cluster.url_allow) {
+        problems.push(Problem::new(
+            "cluster.url_allow",
+            format!("`{}` cannot be used {}", refused.url, refused.why),
+        ));
+    }
+    let wrong = config.checks.iter();
+    let wrong = wrong.filter_map(|(name, check)| Some((name, check.problem()?)));
+    problems.extend(wrong.map(|(name, why)| Problem::new("checks", format!("{name} {why}"))));
+    if config.cluster.max_voters == 0 || config.cluster.max_voters.is_multiple_of(2) {
+        problems.push(Problem::new(
+            "cluster.max_voters",
+            "must be odd, because an even number of voters tolerates no more failures than one voter fewer",
+        ));
+    }
+    problems
+}
+
+fn listeners(config: &Config, problems: &mut Vec<Problem>) {
+    let listen = &config.listen;
+    let plain = config.tls.is_none() && !listen.insecure_plaintext;
+    if plain && !listen.api.ip().is_loopback() {
+        problems.push(Problem::new(
+            "listen.api",
+            format!(
+                "{} is not a loopback address and [tls] is not set. Configure [tls], or set \
+                 listen.insecure_plaintext to send tokens unencrypted",
+                listen.api
+            ),
+        ));
+    }
+    let all: [(&'static str, SocketAddr); 4] = [
+        ("listen.api", listen.api),
+        ("listen.members", listen.members),
+        ("listen.probes", listen.probes),
+        ("listen.agent_check", listen.agent_check),
+    ];
+    for (at, (key, address)) in all.iter().enumerate() {
+        let taken = all[..at].iter().find(|(_, other)| other == address);
+        if let Some((other, _)) = taken.filter(|_| address.port() != 0) {
+            problems.push(Problem::new(
+                key,
+                format!("{address} is already used by {other}"),
+            ));
+        }
+    }
+    let advertised = listen.members_advertised.is_some();
+    if listen.members.ip().is_unspecified() && !advertised {
+        problems.push(Problem::new(
+            "listen.members_advertised",
+            format!(
+                "is required because listen.members is the wildcard address {}. Set it to the address that other hosts use",
+                listen.members
+            ),
+        ));
+    }
+}
+
+pub(super) fn timing(config: &Config, problems: &mut Vec<Problem>) {
+    let (heartbeat, min, max) = config.raft.timing();
+    if !(heartbeat.0 > 0 && heartbeat.0 * 2 <= min.0 && min < max) {
+        problems.push(Problem::new(
+            "raft",
+            format!(
+                "heartbeat is {heartbeat} and the election timeout is {min} to {max}, but election_min must be at \
+                 least two heartbeats and less than election_max"
+            ),
+        ));
+    }
+    let least = Millis(max.0 * WORST_ELECTION_IN_TIMEOUTS * GRACE_IN_WORST_ELECTIONS);
+    if config.cluster.quorum_loss_grace < least {
+        problems.push(Problem::new(
+            "cluster.quorum_loss_grace",
+            format!(
+                "{} is less than {least}, three times the longest election. An ordinary leader change could \
+                 trigger a rollback",
+                config.cluster.quorum_loss_grace
+            ),
+        ));
+    }
+    for (key, value) in [
+        ("timeouts.read", config.timeouts.read),
+        ("timeouts.write", config.timeouts.write),
+    ] {
+        if value.0 < 100 {
+            problems.push(Problem::new(
+                key,
+                format!("{value} is too short for a commit on a slow disk. Use at least 100ms"),
+            ));
+        }
+    }
+}
+
+fn database(config: &Config, problems: &mut Vec<Problem>) {
+    let database = &config.database;
+    let address = url::Url::parse(&database.address).ok();
+    let address = address.filter(|url| {
+        matches!(url.scheme(), "http" | "https") && url.port_or_known_default().is_some()
+    });
+    let why = match address {
+        None => "must have the form http://host:port",
+        Some(url) if !url.username().is_empty() || url.password().is_some() => {
+            "must not contain a user name or password, because other members can read it. Use database.credentials_file"
+        }
+        Some(_) => "",
+    };
+    if !why.is_empty() {
+        problems.push(Problem::new("database.address", why));
+    }
+    for (key, path) in [
+        ("database.install_path", &database.install_path),
+        ("node.data_dir", &config.node.data_dir),
+        ("node.control_socket", &config.node.control_socket),
+        ("database.log", &database.log),
+    ] {
+        if !path.is_absolute() {
+            problems.push(Problem::new(
+                key,
+                format!("{} is not an absolute path", path.display()),
+            ));
+        }
+    }
+    release_link(database, problems);
+    let by_name = matches!(database.manager, Some(Manager::Systemd | Manager::Pm2));
+    if by_name && database.unit.is_none() {
+        let why = "is required: set it to the systemd unit or PM2 process name of the database";
+        problems.push(Problem::new("database.unit", why));
+    }
+    if database.manager == Some(Manager::Command) && database.commands.is_none() {
+        let why =
+            "is required with manager = \"command\": set `start = [\"…\"]` and `status = [\"…\"]`";
+        problems.push(Problem::new("database.commands", why));
+    }
+    // Where all listen on loopback all are on this machine.
+    if host_is_local(database.told_address()) && !host_is_local(&config.listen.members_address()) {
+        problems.push(Problem::new(
+            "database.address_advertised",
+            format!(
+                "{} is a loopback address, so other hosts would probe their own database. Set the address that they use to reach this one",
+                database.told_address()
+            ),
+        ));
+    }
+    match (database.adapter, &database.http) {
+        (Adapter::Http, None) => problems.push(Problem::new(
+            "database.http",
+            "is required with the `http` adapter: set at least health.url",
+        )),
+        (Adapter::Aegis, Some(_)) => problems.push(Problem::new(
+            "database.http",
+            "applies only to the `http` adapter, but database.adapter is `aegis`",
+        )),
+        _ => {}
+    }
+}
+
+fn release_link(database: &Database, problems: &mut Vec<Problem>) {
+    if let Some(link) = &database.release_link {
+        if !database.install_path.starts_with(link) || database.install_path == *link {
+            let why = "must be a parent directory of database.install_path";
+            problems.push(Problem::new("database.release_link", why));
+        }
+        if database.data().is_some_and(|data| data.starts_with(link)) {
+            let why = "is inside database.release_link, so every release would start without the data. Move it outside";
+            problems.push(Problem::new("database.data_dir", why));
+        }
+    }
+}
+
+fn is_http(address: &str) -> bool {
+    url::Url::parse(address).is_ok_and(|url| matches!(url.scheme(), "http" | "https"))
+}
+
+/// Whether `host:port`, with or without a scheme, leads nowhere but to who asks.
+pub fn host_is_local(address: &str) -> bool {
+    let rest = address.split_once("://").map_or(address, |(_, rest)| rest);
+    let rest = rest.split('/').next().unwrap_or(rest);
+    let host = rest.rsplit_once(':').map_or(rest, |(host, _)| host);
+    let host = host.trim_matches(['[', ']']);
+    let number: Option<IpAddr> = host.parse().ok();
+    host == "localhost" || number.is_some_and(|ip| ip.is_loopback() || ip.is_unspecified())
+}
+
+impl Problem {
+    fn new(key: &'static str, why: impl Into<String>) -> Self {
+        Self {
+            key,
+            why: why.into(),
+        }
+    }
+}
+
+impl fmt::Display for Problem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.key, self.why)
+    }
+}

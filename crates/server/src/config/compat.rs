@@ -1,0 +1,49 @@
+//! Fills in defaults for configuration files that an earlier release accepted and the current checks would reject.
+//!
+//! A file that passes the checks is never changed, and an explicit value is never replaced.
+
+use aegis_updates_core::base::duration::Millis;
+use url::Url;
+
+use super::check::{self, host_is_local};
+use super::{Config, Profile};
+
+pub fn fill_defaults(mut config: Config) -> Config {
+    if config.database.address_advertised.is_none() {
+        config.database.address_advertised = inferred_database_address(&config);
+    }
+    with_earlier_lan_timing(&config).unwrap_or(config)
+}
+
+/// Returns the database address with the host of the member listener, if only the former is a loopback address.
+///
+/// Other hosts probe the advertised address. With a loopback address they would probe their own database instead.
+pub fn inferred_database_address(config: &Config) -> Option<String> {
+    let members = config.listen.members_address();
+    if !host_is_local(&config.database.address) || host_is_local(&members) {
+        return None;
+    }
+    let (host, _) = members.rsplit_once(':')?;
+    let address = Url::parse(&config.database.address).ok()?;
+    let (scheme, port) = (address.scheme(), address.port_or_known_default()?);
+    let path = address.path().trim_end_matches('/');
+    Some(format!("{scheme}://{host}:{port}{path}"))
+}
+
+/// Applies the earlier, faster `lan` timing if the file's own timing values are only valid with it.
+fn with_earlier_lan_timing(config: &Config) -> Option<Config> {
+    if config.raft.profile != Profile::Lan || has_valid_timing(config) {
+        return None;
+    }
+    let mut earlier = config.clone();
+    earlier.raft.heartbeat.get_or_insert(Millis(50));
+    earlier.raft.election_min.get_or_insert(Millis(150));
+    earlier.raft.election_max.get_or_insert(Millis(300));
+    has_valid_timing(&earlier).then_some(earlier)
+}
+
+fn has_valid_timing(config: &Config) -> bool {
+    let mut problems = Vec::new();
+    check::timing(config, &mut problems);
+    problems.is_empty()
+}

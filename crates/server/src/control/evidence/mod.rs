@@ -1,0 +1,375 @@
+//! What this leader heard of every host since its term began, with its own monotonic time of receipt.
+//! Kept nowhere else: a new leader begins with knowing nothing, which is unsafe but no failure.
+
+mod clocks;
+mod supported;
+
+use std::collections::BTreeMap;
+use std::mem::take;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use aegis_updates_api::member::HostView;
+use aegis_updates_core::base::duration::Millis;
+use aegis_updates_core::base::ids::{MemberId, NodeName};
+use aegis_updates_core::base::limits::{HEALTH_AGE_MAX, QUORUM_ACK_AGE_MAX};
+use aegis_updates_core::base::shared::in_order;
+use aegis_updates_core::base::version;
+use aegis_updates_core::fleet::ca_replacement::Step;
+use aegis_updates_core::fleet::view::{ClusterView, Heard, Host, Sample, Voter};
+use aegis_updates_core::state_machine::state::State;
+use aegis_updates_raft::view::{ConsensusView, Replication, Role};
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use super::replica::millis;
+
+/// A voter that lacks no more than this would take over within one replication request.
+const LAG_MAX: u64 = 128;
+
+/// One for each member; used while it leads.
+#[derive(Default)]
+pub struct Evidence {
+    listening: Mutex<Option<Listening>>,
+    arrived: Notify,
+    /// The view before, for its memory alone: with a thousand hosts, making it anew costs more than deciding on it.
+    spare: Mutex<Arc<ClusterView>>,
+}
+
+/// What was heard since `since`, when this member began to lead `term`.
+struct Listening {
+    term: u64,
+    since: Instant,
+    hosts: BTreeMap<NodeName, Known>,
+    /// What each other member's wall clock showed, as far as it said so.
+    clocks: BTreeMap<MemberId, (Instant, u64)>,
+}
+
+#[derive(Default)]
+struct Known {
+    newest: Option<(Instant, Arc<Sample>)>,
+    /// Came with the newest sample.
+    supports: Option<version::Supported>,
+    /// As well.
+    replaced: Option<Step>,
+    applied: Option<u64>,
+    unhealthy_since: Option<Instant>,
+    probed: Option<(Instant, bool)>,
+    served: Option<Instant>,
+}
+
+impl Evidence {
+    /// Takes a host's sample while this member leads `term`.
+    pub fn take(
+        &self,
+        term: u64,
+        node: NodeName,
+        sample: Sample,
+        supports: Option<version::Supported>,
+    ) {
+        self.take_at(term, node, sample, supports, Instant::now());
+    }
+
+    fn take_at(
+        &self,
+        term: u64,
+        node: NodeName,
+        sample: Sample,
+        supports: Option<version::Supported>,
+        now: Instant,
+    ) {
+        let mut listening = self.lock();
+        let known = listening_to(&mut listening, term, now)
+            .hosts
+            .entry(node)
+            .or_default();
+        known.unhealthy_since = match sample.healthy {
+            true => None,
+            false => known.unhealthy_since.or(Some(now)),
+        };
+        (known.probed, known.served) = (None, None);
+        known.newest = Some((now, Arc::new(sample)));
+        known.supports = supports;
+        drop(listening);
+        self.arrived.notify_one();
+    }
+
+    /// How far that host has followed the log and a replacement of the cluster's CA, as it said with its newest sample.
+    pub fn followed(&self, term: u64, node: &NodeName, applied: Option<u64>, step: Option<Step>) {
+        let mut listening = self.lock();
+        let listening = listening.as_mut().filter(|known| known.term == term);
+        if let Some(known) = listening.and_then(|listening| listening.hosts.get_mut(node)) {
+            (known.applied, known.replaced) = (applied, step);
+        }
+    }
+
+    /// The outcome of this leader's own look at the database of a silent host.
+    pub fn probed(&self, term: u64, node: NodeName, serves: bool) {
+        self.probed_at(term, node, serves, Instant::now());
+    }
+
+    fn probed_at(&self, term: u64, node: NodeName, serves: bool, now: Instant) {
+        let mut listening = self.lock();
+        let known = listening_to(&mut listening, term, now)
+            .hosts
+            .entry(node)
+            .or_default();
+        known.probed = Some((now, serves));
+        if serves {
+            (known.served, known.unhealthy_since) = (Some(now), None);
+        }
+    }
+
+    /// Wakes one waiter for each sample that arrives.
+    pub async fn arrival(&self) {
+        self.arrived.notified().await;
+    }
+
+    /// True when this leader heard the host within `within`.
+    pub fn heard_within(&self, term: u64, node: &NodeName, within: Duration) -> bool {
+        let listening = self.lock();
+        let known = listening.as_ref().filter(|known| known.term == term);
+        known
+            .and_then(|listening| listening.hosts.get(node))
+            .and_then(|known| known.newest.as_ref())
+            .is_some_and(|(at, _)| at.elapsed() <= within)
+    }
+
+    /// Everything that decisions rest on beside the state.
+    pub fn view(&self, state: &State, consensus: &ConsensusView) -> Arc<ClusterView> {
+        let leading = consensus.role == Role::Leader;
+        let term = &state.head.term;
+        let mut spare = self.spare.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut hosts = Arc::get_mut(&mut spare)
+            .map(|before| take(&mut before.hosts))
+            .unwrap_or_default();
+        match leading {
+            false => hosts.clear(),
+            true => {
+                let (mut listening, now) = (self.lock(), Instant::now());
+                listening_to(&mut listening, consensus.term, now).tell(&mut hosts, state, now);
+            }
+        }
+        *spare = Arc::new(ClusterView {
+            me: Some(MemberId(consensus.id)),
+            leads: leading && term.number == consensus.term && term.opened,
+            term: consensus.term,
+            quorum_ack_age: consensus.quorum_ack_age.map(|age| Millis(millis(age))),
+            membership_changing: consensus.membership_changing,
+            voters: voters(consensus),
+            hosts,
+        });
+        spare.clone()
+    }
+
+    /// What faces show of it.
+    pub fn hosts(&self, state: &State, consensus: &ConsensusView) -> BTreeMap<NodeName, HostView> {
+        let view = self.view(state, consensus);
+        let supported = self.supported(consensus.term);
+        let shown = |(name, host): (NodeName, Host)| {
+            let supports = supported.get(&name).copied();
+            let shown = HostView {
+                supports,
+                ..HostView::from(host)
+            };
+            (name, shown)
+        };
+        view.hosts.clone().into_iter().map(shown).collect()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<Listening>> {
+        self.listening
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// A new term forgets what an older one heard.
+fn listening_to(listening: &mut Option<Listening>, term: u64, now: Instant) -> &mut Listening {
+    let stale = listening.as_ref().is_none_or(|known| known.term != term);
+    if stale {
+        *listening = None;
+    }
+    listening.get_or_insert_with(|| Listening {
+        term,
+        since: now,
+        hosts: BTreeMap::new(),
+        clocks: BTreeMap::new(),
+    })
+}
+
+impl Listening {
+    /// Writes over every host, and leaves exactly the state's.
+    fn tell(&self, hosts: &mut BTreeMap<NodeName, Host>, state: &State, now: Instant) {
+        if !hosts.keys().eq(state.nodes.keys()) {
+            let names = state.nodes.keys().cloned();
+            *hosts = names.map(|name| (name, Host::default())).collect();
+        }
+        let mut known = in_order(&self.hosts);
+        for (name, host) in hosts {
+            *host = self.host(known(name), take(&mut host.heard), now);
+        }
+    }
+
+    /// Of `before` only a reference to the very same sample is kept.
+    fn host(&self, known: Option<&Known>, before: Heard, now: Instant) -> Host {
+        let since = |at: Instant| now.saturating_duration_since(at);
+        let nothing = Known::default();
+        let known = known.unwrap_or(&nothing);
+        let young = HEALTH_AGE_MAX.as_duration();
+        let last = known.newest.as_ref().map_or(self.since, |(at, _)| *at);
+        let age = Millis(millis(since(last)));
+        let heard = match &known.newest {
+            None => Heard::Unknown,
+            Some((_, sample)) if age <= HEALTH_AGE_MAX => Heard::Lately {
+                age,
+                sample: match before {
+                    Heard::Lately { sample: same, .. } if Arc::ptr_eq(&same, sample) => same,
+                    _ => sample.clone(),
+                },
+            },
+            Some(_) => Heard::Silent { age },
+        };
+        Host {
+            heard,
+            silent_for: age,
+            unhealthy_for: known.unhealthy_since.map(|at| Millis(millis(since(at)))),
+            probed: known
+                .probed
+                .filter(|(at, _)| since(*at) <= young)
+                .map(|(_, serves)| serves),
+            served_ago: known.served.map(|at| Millis(millis(since(at)))),
+            replaced: known.replaced,
+            applied: known.applied,
+        }
+    }
+}
+
+fn voters(consensus: &ConsensusView) -> BTreeMap<MemberId, Voter> {
+    let voter = |id: &u64| {
+        let caught_up = counts(consensus, *id);
+        (MemberId(*id), Voter { caught_up })
+    };
+    consensus.voters.iter().map(voter).collect()
+}
+
+/// Whether the member is of use to a quorum now, as its leader sees it.
+pub fn counts(consensus: &ConsensusView, id: u64) -> bool {
+    let known = consensus.replication.get(&id);
+    id == consensus.id || known.is_some_and(|known| caught_up(known, consensus.last_log))
+}
+
+/// It answered lately and lacks little of the leader's log. One that holds nothing yet lacks all, however short.
+pub fn caught_up(replication: &Replication, last_log: Option<u64>) -> bool {
+    let last_log = last_log.unwrap_or(0);
+    let near = |matched| last_log.saturating_sub(matched) <= LAG_MAX;
+    let answered = replication.last_contact_age;
+    replication.matched.is_some_and(near)
+        && answered.is_some_and(|age| age <= QUORUM_ACK_AGE_MAX.as_duration())
+}
+
+#[cfg(test)]
+mod tests {
+    use aegis_updates_core::base::ids::Generation;
+
+    use super::*;
+
+    /// A young cluster's log is shorter than what one may lack.
+    #[test]
+    fn one_that_holds_nothing_has_not_caught_up_with_a_short_log() {
+        let known = |matched| Replication {
+            matched,
+            last_contact_age: Some(Duration::ZERO),
+        };
+        let asked = [None, Some(0), Some(90)].map(|matched| caught_up(&known(matched), Some(113)));
+        assert_eq!(asked, [false, true, true]);
+    }
+
+    pub(super) fn sample(healthy: bool) -> Sample {
+        Sample {
+            healthy,
+            version: None,
+            digest: None,
+            ready: true,
+            drained: false,
+            safe_to_stop: Ok(()),
+            disk_free_bytes: 0,
+            generation: Generation::default(),
+            step: None,
+            remarks: Default::default(),
+        }
+    }
+
+    fn host(evidence: &Evidence, term: u64, at: Instant) -> Host {
+        let mut listening = evidence.lock();
+        let listening = listening_to(&mut listening, term, at);
+        listening.host(listening.hosts.values().next(), Heard::Unknown, at)
+    }
+
+    #[test]
+    fn a_sample_grows_old_and_a_new_term_knows_nothing() {
+        let evidence = Evidence::default();
+        let start = Instant::now();
+        let after = |ms| start + Duration::from_millis(ms);
+        assert_eq!(host(&evidence, 3, start).heard, Heard::Unknown);
+        evidence.take_at(3, "a".parse().unwrap(), sample(true), None, after(500));
+        assert_eq!(host(&evidence, 3, after(1_500)).fresh_health(), Some(true));
+        let silent = host(&evidence, 3, after(4_500));
+        assert_eq!(silent.heard, Heard::Silent { age: Millis(4_000) });
+        assert_eq!(silent.silent_for, Millis(4_000));
+        let new = host(&evidence, 4, after(4_500));
+        assert_eq!((new.heard, new.silent_for), (Heard::Unknown, Millis(0)));
+    }
+
+    #[test]
+    fn nothing_of_the_view_before_is_believed() {
+        let (evidence, start) = (Evidence::default(), Instant::now());
+        let state = aegis_updates_core::state_machine::test_log::Log::of(3).state;
+        let first = state.nodes.keys().next().unwrap().clone();
+        let mut hosts = BTreeMap::from([("gone".parse().unwrap(), Host::default())]);
+        let mut look = |term, ms| {
+            let (mut listening, at) = (evidence.lock(), start + Duration::from_millis(ms));
+            listening_to(&mut listening, term, at).tell(&mut hosts, &state, at);
+            assert!(hosts.keys().eq(state.nodes.keys()));
+            hosts[&first].fresh_health()
+        };
+        evidence.take_at(3, first.clone(), sample(true), None, start);
+        assert_eq!([look(3, 1), look(3, 4_000)], [Some(true), None]);
+        assert_eq!(look(3, 2), Some(true));
+        evidence.take_at(3, first.clone(), sample(false), None, start);
+        assert_eq!([look(3, 3), look(4, 4)], [Some(false), None]);
+    }
+
+    #[test]
+    fn sickness_is_counted_from_its_first_sample_and_ends_with_a_healthy_one() {
+        let evidence = Evidence::default();
+        let start = Instant::now();
+        let after = |ms| start + Duration::from_millis(ms);
+        for (at, healthy) in [(0, true), (1_000, false), (2_000, false)] {
+            evidence.take_at(3, "a".parse().unwrap(), sample(healthy), None, after(at));
+        }
+        let sick = host(&evidence, 3, after(2_500));
+        assert_eq!(sick.unhealthy_for, Some(Millis(1_500)));
+        evidence.take_at(3, "a".parse().unwrap(), sample(true), None, after(3_000));
+        assert_eq!(host(&evidence, 3, after(3_000)).unhealthy_for, None);
+    }
+
+    #[test]
+    fn a_look_that_finds_it_serving_ends_a_loss_and_is_forgotten_with_the_next_sample() {
+        let evidence = Evidence::default();
+        let start = Instant::now();
+        let after = |ms| start + Duration::from_millis(ms);
+        let name = || "a".parse().unwrap();
+        evidence.take_at(3, name(), sample(false), None, start);
+        evidence.probed_at(3, name(), true, after(4_000));
+        evidence.probed_at(3, name(), false, after(5_000));
+        let silent = host(&evidence, 3, after(6_000));
+        assert_eq!((silent.probed, silent.unhealthy_for), (Some(false), None));
+        assert_eq!(silent.silent_for, Millis(6_000));
+        assert_eq!(silent.served_ago, Some(Millis(2_000)));
+        evidence.take_at(3, name(), sample(false), None, after(7_000));
+        let heard = host(&evidence, 3, after(7_500));
+        assert_eq!(heard.served_ago, None);
+        assert_eq!(heard.unhealthy_for, Some(Millis(500)));
+    }
+}

@@ -1,0 +1,497 @@
+//! The product's machine as the replicated application: bytes are turned into submissions, what applying
+//! them changed into rows. What a command does is in `machine`; nothing here decides.
+
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
+
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::ids::{MemberId, SnapshotId};
+use aegis_updates_core::base::packed::USUAL_BYTES;
+use aegis_updates_core::base::{packed, version};
+use aegis_updates_core::journal::record::Record;
+use aegis_updates_core::state_machine::refusal::Refusal;
+use aegis_updates_core::state_machine::state::{Reply, State};
+use aegis_updates_core::state_machine::submission::{Position, Submission};
+use aegis_updates_core::state_machine::{apply, image, records, snapshots};
+use aegis_updates_raft::application::{
+    Application, Applied, Column, EntryContext, EntryKind, RestoreError, Row, StoredRow,
+};
+use aegis_updates_raft::fatal::Fatal;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::recent::Recent;
+use super::service::{Fenced, Place};
+use crate::migration::{self, checkpoint};
+
+/// The first byte of a submission's payload. [`checkpoint`] uses 2. A later layout gets a later number, and
+/// is written only once every member can read it.
+const LAYOUT: u8 = 1;
+
+/// Applies entries to the state that [`Published`] shows.
+pub struct Machine {
+    published: Arc<Published>,
+    /// Tripped when what was applied cannot be written down: a member that went on would forget it.
+    fatal: Fatal,
+}
+
+/// The state as this member last applied it. A reader may keep its copy as long as it likes: copies share their rows
+/// ([`crate::base::shared`]), and an entry that is applied meanwhile copies what it changes.
+#[derive(Debug)]
+pub struct Published {
+    state: RwLock<Arc<State>>,
+    newest: watch::Sender<Newest>,
+    index: watch::Sender<u64>,
+    recent: Mutex<Recent>,
+    /// What the records were when the fence of the newest snapshot went up.
+    found: watch::Sender<Option<Found>>,
+    fenced: Mutex<Option<Fenced>>,
+}
+
+/// A snapshot, and the digest of the records here.
+pub type Found = (SnapshotId, Digest);
+
+/// The newest entry applied here, and when.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Newest {
+    pub index: u64,
+    pub at: Instant,
+}
+
+impl Machine {
+    pub fn new(fatal: Fatal) -> (Self, Arc<Published>) {
+        let newest = Newest {
+            index: 0,
+            at: Instant::now(),
+        };
+        let published = Arc::new(Published {
+            state: RwLock::default(),
+            newest: watch::channel(newest).0,
+            index: watch::channel(0).0,
+            recent: Mutex::default(),
+            found: watch::channel(None).0,
+            fenced: Mutex::default(),
+        });
+        let machine = Self {
+            published: published.clone(),
+            fatal,
+        };
+        (machine, published)
+    }
+}
+
+impl Published {
+    pub fn state(&self) -> Arc<State> {
+        self.state
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
+    }
+
+    /// Wakes when entries were applied.
+    pub fn watch(&self) -> watch::Receiver<Newest> {
+        self.newest.subscribe()
+    }
+
+    /// As [`Published::watch`], for those who care only how far.
+    pub fn watch_index(&self) -> watch::Receiver<u64> {
+        self.index.subscribe()
+    }
+
+    pub fn watch_found(&self) -> watch::Receiver<Option<Found>> {
+        self.found.subscribe()
+    }
+
+    pub fn fenced(&self) -> Option<Fenced> {
+        let fenced = self.fenced.lock().unwrap_or_else(PoisonError::into_inner);
+        fenced.clone()
+    }
+
+    pub fn newest(&self) -> Newest {
+        *self.newest.borrow()
+    }
+
+    /// Journal records after that place, oldest first, if all of them are still in memory.
+    pub fn recent(&self, after: Place, limit: usize) -> Option<Vec<Arc<Record>>> {
+        let recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
+        recent.after(after, limit)
+    }
+
+    fn remember(&self, records: Vec<Record>) {
+        let mut recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
+        recent.add(records);
+    }
+
+    fn replace(&self, state: State) {
+        let index = state.head.applied;
+        *self.recent.lock().unwrap_or_else(PoisonError::into_inner) =
+            Recent::after_entry(state.head.journal.last_index);
+        *self.state.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(state);
+        self.note(index);
+        self.wake();
+    }
+
+    /// Whoever looks sees it; nobody is woken.
+    fn note(&self, index: u64) {
+        let at = Instant::now();
+        self.newest.send_if_modified(|newest| {
+            *newest = Newest { index, at };
+            false
+        });
+    }
+
+    fn wake(&self) {
+        self.newest.send_modify(|_| {});
+        self.index.send_replace(self.newest().index);
+    }
+}
+
+impl Machine {
+    /// Applies the checkpoint that ends a migration.
+    fn adopt(&self, position: Position, payload: &[u8]) -> Applied {
+        let mut state = State::clone(&self.published.state());
+        match checkpoint::apply(&mut state, position, payload) {
+            Ok(applied) => {
+                self.published.replace(state);
+                applied
+            }
+            Err(why) => {
+                self.fatal.trip(format!("entry {}: {why}", position.index));
+                Applied::default()
+            }
+        }
+    }
+
+    /// What the records are, where a fence went up for that. Now: the next entry may change them.
+    fn look(&self, state: &State, index: u64) {
+        if let Some(id) = snapshots::begun_at(state, index) {
+            let fenced = Some((id, Arc::new(state.clone())));
+            *self
+                .published
+                .fenced
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner) = fenced;
+            match records::digest(state) {
+                Ok(digest) => drop(self.published.found.send_replace(Some((id, digest)))),
+                Err(error) => self.fatal.trip(error),
+            }
+        }
+    }
+}
+
+impl Application for Machine {
+    fn apply(&mut self, entry: &EntryContext, payload: &[u8]) -> Applied {
+        if self.fatal.reason().is_some() {
+            return Applied::default();
+        }
+        let position = Position {
+            index: entry.index,
+            term: entry.term,
+            leader: MemberId(entry.leader),
+        };
+        if checkpoint::is_checkpoint(payload) {
+            return self.adopt(position, payload);
+        }
+        let mut published = self
+            .published
+            .state
+            .write()
+            .unwrap_or_else(PoisonError::into_inner);
+        let state = Arc::make_mut(&mut published);
+        let pruned = state.head.journal.pruned;
+        let mut reply = Vec::new();
+        let facts = match &entry.kind {
+            EntryKind::FirstOfTerm => {
+                apply::apply_first_of_term(state, position);
+                Vec::new()
+            }
+            EntryKind::Membership(membership) => {
+                let voters: Vec<_> = membership.voter_ids().into_iter().map(MemberId).collect();
+                let members: Vec<_> = membership.nodes.keys().copied().map(MemberId).collect();
+                let joint = membership.voters.len() > 1;
+                apply::apply_membership(state, position, &voters, &members, joint)
+            }
+            EntryKind::Normal { .. } => {
+                let applied = apply_payload(state, position, payload);
+                // Applied as this version understands it, it would give another state than the others'.
+                let supported = version::Supported::OURS.check(state.head.version);
+                match applied.and_then(|applied| supported.map(|()| applied)) {
+                    Ok((result, facts)) => {
+                        reply = encode_reply(&result);
+                        facts
+                    }
+                    Err(why) => {
+                        self.fatal.trip(format!("entry {}: {why}", entry.index));
+                        return Applied::default();
+                    }
+                }
+            }
+        };
+        self.look(state, entry.index);
+        let rows = facts.iter().map(journal_row).collect();
+        let first = state.head.journal.pruned + 1;
+        let journal_from = (first > pruned + 1).then(|| Record::key(first, 0));
+        // Before the state can be seen: whoever finds a plan ended there looks for the records of its end.
+        self.published.remember(facts);
+        self.published.note(entry.index);
+        Applied {
+            reply,
+            rows,
+            journal_from,
+            journal_truncate: None,
+        }
+    }
+
+    fn take_rows(&mut self) -> Vec<Row> {
+        if self.fatal.reason().is_some() {
+            return Vec::new();
+        }
+        let mut published = self
+            .published
+            .state
+            .write()
+            .unwrap_or_else(PoisonError::into_inner);
+        let state = Arc::make_mut(&mut published);
+        let changed = image::changed(state).unwrap_or_else(|error| {
+            self.fatal.trip(error);
+            Vec::new()
+        });
+        drop(published);
+        let application = |(key, value)| Row {
+            column: Column::Application,
+            key,
+            value,
+        };
+        changed.into_iter().map(application).collect()
+    }
+
+    /// Once for all entries of a run: whoever is woken reads the state, and would hold up the next of them.
+    fn caught_up(&mut self) {
+        self.published.wake();
+    }
+
+    fn restore(&mut self, rows: &mut dyn Iterator<Item = StoredRow>) -> Result<(), RestoreError> {
+        let rows = rows.collect::<Result<Vec<_>, _>>()?;
+        let state = image::restore(rows.into_iter()).map_err(RestoreError)?;
+        self.published.replace(state);
+        Ok(())
+    }
+}
+
+fn apply_payload(
+    state: &mut State,
+    position: Position,
+    payload: &[u8],
+) -> Result<(Result<Reply, Refusal>, Vec<Record>), String> {
+    if payload.is_empty() {
+        // No version can read it: it counts as applied on every member alike, and changes nothing else.
+        apply::apply_first_of_term(state, position);
+        let detail = "an entry is empty".to_owned();
+        return Ok((Err(Refusal::Internal { detail }), Vec::new()));
+    }
+    let submission = decode_submission(payload)?;
+    let outcome = apply::apply(state, position, &submission);
+    Ok((outcome.result, outcome.facts))
+}
+
+fn journal_row(record: &Record) -> Row {
+    let mut value = Vec::with_capacity(USUAL_BYTES);
+    // A record is plain data with text keys, which JSON always holds; a row that could not be
+    // written would still keep its place.
+    let _ = serde_json::to_writer(&mut value, record);
+    Row {
+        column: Column::Journal,
+        key: Record::key(record.index, record.ordinal),
+        value: Some(value),
+    }
+}
+
+/// What goes into the log for a submission.
+pub fn encode_submission(submission: &Submission) -> Result<Vec<u8>, rmp_serde::encode::Error> {
+    let mut bytes = Vec::with_capacity(USUAL_BYTES);
+    bytes.push(LAYOUT);
+    rmp_serde::encode::write_named(&mut bytes, submission)?;
+    Ok(bytes)
+}
+
+/// Reads what [`encode_submission`] wrote. Whoever proposes an entry can read it; one that cannot be read here was
+/// written by a newer daemon.
+pub fn decode_submission(payload: &[u8]) -> Result<Submission, String> {
+    let unknown = |why: String| {
+        format!("this daemon does not recognize the entry ({why}); start the newer daemon")
+    };
+    match payload.split_first() {
+        Some((&LAYOUT, body)) => packed::decode(body)
+            .or_else(|error| migration::parse_submission(body).ok_or(error))
+            .map_err(|error| unknown(error.to_string())),
+        layout => Err(unknown(format!(
+            "found layout {:?}, expected {LAYOUT}",
+            layout.map(|(layout, _)| layout)
+        ))),
+    }
+}
+
+fn encode_reply(result: &Result<Reply, Refusal>) -> Vec<u8> {
+    // Plain data always encodes; an empty reply reads as an unknown outcome, which is true then.
+    rmp_serde::to_vec_named(result).unwrap_or_default()
+}
+
+/// Reads what [`Machine`] gave as the reply of an entry.
+pub fn decode_reply(bytes: &[u8]) -> Result<Result<Reply, Refusal>, String> {
+    packed::decode(bytes).map_err(|error| format!("failed to decode a reply: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use aegis_updates_core::access::principal::Principal;
+    use aegis_updates_core::access::token::Permission;
+    use aegis_updates_core::state_machine::commands::{
+        Command, CreateToken, RaiseVersion, Settings, Tick,
+    };
+    use aegis_updates_core::state_machine::state::Cluster;
+    use serde_json::json;
+
+    use super::*;
+
+    const NEWER: version::Cluster = version::Cluster(version::Supported::OURS.newest.0 + 1);
+
+    fn entry(index: u64) -> EntryContext {
+        EntryContext {
+            index,
+            term: 1,
+            leader: 1,
+            kind: EntryKind::Normal { opening: false },
+        }
+    }
+
+    fn submission(command: Command) -> Submission {
+        let member = MemberId(1);
+        Submission {
+            elapsed_ms: 0,
+            run_ms: None,
+            wall_ms: 0,
+            actor: Principal::Member { member },
+            reason: None,
+            request: None,
+            command,
+        }
+    }
+
+    fn formed() -> State {
+        let mut state = State::default();
+        state.head.cluster = Some(Cluster {
+            id: "c".to_owned(),
+            incarnation: 1,
+            settings: Settings {
+                quorum_loss_grace_ms: 1,
+                voters_max: 1,
+                ..Settings::default()
+            },
+        });
+        state.head.term.number = 1;
+        state.head.term.leader = Some(MemberId(1));
+        state.head.term.opened = true;
+        state
+    }
+
+    fn restored(state: &State) -> Result<(Machine, Arc<Published>, Fatal), RestoreError> {
+        let fatal = Fatal::new(|_| {});
+        let (mut machine, published) = Machine::new(fatal.clone());
+        let rows = image::all(state).unwrap();
+        machine.restore(&mut rows.into_iter().map(Ok))?;
+        Ok((machine, published, fatal))
+    }
+
+    /// Neither this entry nor the next is applied, and nothing of them is written.
+    fn stops_at(bytes: &[u8]) {
+        let (mut machine, published, fatal) = restored(&formed()).unwrap();
+        assert_eq!(machine.apply(&entry(7), bytes), Applied::default());
+        let reason = fatal.reason().unwrap();
+        assert!(reason.starts_with("entry 7: "), "{reason}");
+        assert!(reason.contains("start the newer daemon"), "{reason}");
+        let tick = submission(Command::Tick(Tick { previous_ms: 1 }));
+        let tick = encode_submission(&tick).unwrap();
+        assert_eq!(machine.apply(&entry(8), &tick), Applied::default());
+        assert_eq!(machine.take_rows(), []);
+        assert_eq!(published.newest().index, 0);
+    }
+
+    fn creates_token(number: u64) -> Vec<u8> {
+        let create = submission(Command::CreateToken(CreateToken {
+            id: format!("token-{number}"),
+            hash: Digest::of(&number.to_be_bytes()),
+            grants: Permission::Join,
+            ttl_ms: 1_000,
+            key: None,
+        }));
+        encode_submission(&create).unwrap()
+    }
+
+    /// A held state once made every entry copy the whole of it; one client that waited for a plan was enough.
+    #[test]
+    fn a_reader_that_keeps_its_state_makes_an_entry_copy_only_what_it_changes() {
+        let (mut machine, published, fatal) = restored(&formed()).unwrap();
+        for number in 1..=1_000 {
+            machine.apply(&entry(number), &creates_token(number));
+        }
+        let kept = published.state();
+        machine.apply(&entry(1_001), &creates_token(1_001));
+        let now = published.state();
+        assert_eq!((kept.tokens.len(), now.tokens.len()), (1_000, 1_001));
+        assert_eq!(fatal.reason(), None);
+        let copied = |id: &&String| !std::ptr::eq(&kept.tokens[*id], &now.tokens[*id]);
+        assert_eq!(kept.tokens.keys().filter(copied).count(), 0, "rows copied");
+    }
+
+    #[test]
+    fn an_entry_of_a_kind_that_is_not_known_stops_the_member() {
+        let known = submission(Command::Tick(Tick { previous_ms: 1 }));
+        let mut newer = serde_json::to_value(&known).unwrap();
+        newer["command"] = json!({ "Annex": { "where": "there" } });
+        let mut bytes = vec![LAYOUT];
+        rmp_serde::encode::write_named(&mut bytes, &newer).unwrap();
+        stops_at(&bytes);
+        stops_at(&[u8::MAX, 1, 2, 3]);
+    }
+
+    #[test]
+    fn a_field_that_is_not_known_is_passed_over() {
+        let known = submission(Command::Tick(Tick { previous_ms: 1 }));
+        let mut newer = serde_json::to_value(&known).unwrap();
+        newer["command"]["Tick"]["beat"] = json!(3);
+        let mut bytes = vec![LAYOUT];
+        rmp_serde::encode::write_named(&mut bytes, &newer).unwrap();
+        assert_eq!(decode_submission(&bytes).as_ref(), Ok(&known));
+    }
+
+    #[test]
+    fn a_cluster_version_that_is_not_supported_is_not_entered() {
+        let raise = RaiseVersion {
+            to: Some(NEWER),
+            supported: BTreeMap::new(),
+        };
+        let raise = submission(Command::RaiseVersion(raise));
+        stops_at(&encode_submission(&raise).unwrap());
+    }
+
+    #[test]
+    fn a_store_of_a_version_that_is_not_supported_is_refused() {
+        let mut state = formed();
+        state.head.version = NEWER;
+        let refused = restored(&state).map(drop).unwrap_err();
+        let words = format!("the cluster is at version {NEWER}");
+        assert!(refused.0.contains(&words), "{refused}");
+        assert!(refused.0.ends_with("start the newer daemon"), "{refused}");
+    }
+
+    #[test]
+    fn a_store_from_before_there_were_versions_is_at_the_first() {
+        let state = formed();
+        let mut head = serde_json::to_value(&state.head).unwrap();
+        head.as_object_mut().unwrap().remove("version");
+        let row = (b"head".to_vec(), rmp_serde::to_vec_named(&head).unwrap());
+        let read = image::restore(std::iter::once(row)).unwrap();
+        assert_eq!(read.head.version, version::Cluster::FIRST);
+    }
+}

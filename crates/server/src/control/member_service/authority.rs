@@ -1,0 +1,366 @@
+//! The cluster's CA at this host. Its key lies with every voter, so that whoever is left can admit a host; it travels
+//! between members only, and is written where only this program's user reads it. While the CA is being replaced, what is
+//! due here is worked out from the log's present step and from what this host holds, as often as one likes.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, SystemTime};
+
+use aegis_updates_core::base::address::host_of;
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::ids::MemberId;
+use aegis_updates_core::fleet::ca_replacement::{Phase, Replacement, Step};
+use aegis_updates_core::state_machine::commands::{Command, ReplaceAuthority};
+use aegis_updates_core::state_machine::refusal::Refusal;
+use aegis_updates_core::state_machine::state::{Reply, State};
+use aegis_updates_host::files::off_runtime;
+use aegis_updates_raft::pki::{self, Authority, Credentials, Request};
+use aegis_updates_raft::store;
+use futures_util::future::BoxFuture;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::MemberService;
+use super::membership::STEER_TIMEOUT;
+use crate::control::clock::wall_ms;
+use crate::control::peers::client;
+use crate::control::peers::wire::{
+    self, Answer, AuthorityAnswer, CertifyAnswer, CertifyAsk, ReplaceAsk, SteerAnswer,
+};
+use crate::control::service::{Call, WriteError};
+
+const ASK_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// What this host shows and trusts, and the CAs whose keys it has.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Keys {
+    pub credentials: Credentials,
+    pub authorities: Vec<Authority>,
+}
+
+/// They are as the files say, and in use.
+pub(super) struct Held(Mutex<Inner>);
+
+struct Inner {
+    keys: Keys,
+    /// The CA that signed the certificate which is shown.
+    issuer: Option<Digest>,
+    /// False if the member's certificate expires before that CA.
+    lasts_as_long_as_ca: bool,
+    /// The newest step of a replacement that this host has done.
+    replaced: Option<Step>,
+}
+
+impl Keys {
+    fn issuer(&self) -> Option<Digest> {
+        self.credentials.issuer().map(Digest::from_bytes)
+    }
+
+    fn lasts_as_long_as_ca(&self) -> bool {
+        let own = &self.credentials;
+        let authority = own.issuer().and_then(|issuer| own.trusted(issuer));
+        authority.is_none_or(|ca| pki::expiry(&own.certificate_pem) >= pki::expiry(&ca))
+    }
+
+    fn authority(&self, wanted: Digest) -> Option<&Authority> {
+        let is_wanted = |held: &&Authority| id(held) == Some(wanted);
+        self.authorities.iter().find(is_wanted)
+    }
+}
+
+impl Held {
+    pub(super) fn new(keys: Keys) -> Self {
+        Self(Mutex::new(Inner {
+            issuer: keys.issuer(),
+            lasts_as_long_as_ca: keys.lasts_as_long_as_ca(),
+            keys,
+            replaced: None,
+        }))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Inner> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn keys(&self) -> Keys {
+        self.lock().keys.clone()
+    }
+
+    pub(super) fn issuer(&self) -> Option<Digest> {
+        self.lock().issuer
+    }
+}
+
+impl MemberService {
+    /// The CA that signs for members now, if this one holds its key.
+    pub(super) fn signer(&self) -> Option<Authority> {
+        let step = step(&self.replica.state());
+        let new = step.filter(|step| step.phase != Phase::Trust);
+        let held = self.held.lock();
+        let signs = new.map(|step| step.authority).or(held.issuer)?;
+        held.keys.authority(signs).cloned()
+    }
+
+    /// The newest one, for a voter and for nobody else.
+    pub fn give_authority(&self, to: MemberId) -> AuthorityAnswer {
+        let votes = self.replica.consensus().voters.contains(&to.0);
+        let newest = self.newest().filter(|_| votes)?;
+        let held = self.held.lock();
+        let held = held.keys.authority(newest)?;
+        tracing::info!(%to, "sent the CA key to a voter");
+        Some((held.certificate_pem.clone(), held.key_pem.clone()))
+    }
+
+    /// A certificate of the new CA for a member that keeps its key.
+    pub fn certify(&self, member: MemberId, ask: &CertifyAsk) -> CertifyAnswer {
+        // This member may not have heard yet that certificates are changed now; the one that asks has.
+        let signs = self.newest().filter(|newest| *newest == ask.authority)?;
+        let signer = self.held.keys().authority(signs).cloned()?;
+        let state = self.replica.state();
+        let (node, cluster) = (state.node_of_member(member)?, state.head.cluster.as_ref()?);
+        let key = Digest::from_bytes(pki::public_key(&ask.csr_pem).ok()?);
+        if node.key.is_some_and(|known| known != key) {
+            return None;
+        }
+        let group = store::Identity {
+            cluster: cluster.id.clone(),
+            member: member.0,
+            incarnation: cluster.incarnation,
+        };
+        let (group, hosts) = (group.group(), [host_of(&node.peer)]);
+        let issued = signer.issue(&ask.csr_pem, &group, member.0, &hosts, self.wall_time());
+        issued.ok()
+    }
+
+    /// What the leader hears of it, with each sample.
+    pub(super) fn replaced(&self) -> Option<Step> {
+        self.held.lock().replaced
+    }
+
+    /// Does what is due here: a voter holds the newest CA's key, and every member follows a replacement. It may be cut
+    /// short anywhere. `Err`: what keeps this host from it.
+    pub(super) async fn follow_ca(&self) -> Result<(), String> {
+        let _one = self.renewing.lock().await;
+        let state = self.replica.state();
+        let (me, view) = (self.replica.me(), self.replica.consensus());
+        let before = self.held.keys();
+        let mut keys = before.clone();
+        if view.voters.contains(&me.0)
+            && let Some(newest) = self.newest()
+            && keys.authority(newest).is_none()
+        {
+            keys.authorities.push(self.fetch(newest).await?);
+        }
+        if let Some(replacement) = &state.head.authority {
+            self.fit(&mut keys, replacement).await?;
+        } else if keys == before && !self.held.lock().lasts_as_long_as_ca {
+            self.renew_certificate(&mut keys.credentials).await?;
+        }
+        if keys != before {
+            return self.take_into_use(keys).await;
+        }
+        // A connection that was made before may still be known by what is to be dropped next.
+        let step = step(&state);
+        if self.replaced() != step && self.replica.member().is_renewed() {
+            self.held.lock().replaced = step;
+        }
+        Ok(())
+    }
+
+    /// Replaces a certificate that expires before its CA. Builds of stored format 1 issued member
+    /// certificates for 90 days, and the cluster would stop when they expire.
+    async fn renew_certificate(&self, credentials: &mut Credentials) -> Result<(), String> {
+        let authority = self
+            .held
+            .issuer()
+            .ok_or("this host does not trust the CA that issued its certificate")?;
+        let issued = self.ask_certificate(credentials, authority).await?;
+        if !pki::is_signed_by(&issued, &credentials.authority_pem, self.wall_time()) {
+            return Err("the renewed certificate is not valid for the cluster's CA".to_owned());
+        }
+        credentials.certificate_pem = issued;
+        Ok(())
+    }
+
+    /// Makes of them what this step of the replacement asks.
+    async fn fit(&self, keys: &mut Keys, replacement: &Replacement) -> Result<(), String> {
+        let Replacement {
+            certificate_pem,
+            step,
+        } = replacement;
+        let shown = keys.issuer();
+        if step.phase == Phase::Trust {
+            // Its certificates are valid as long as it is: nobody shows one before every clock agrees.
+            if !pki::is_valid_at(certificate_pem, self.wall_time()) {
+                return Err("the new CA certificate is not valid at this host's current time; check its clock".to_owned());
+            }
+            let old = shown.and_then(|shown| keys.credentials.trusted(*shown.as_bytes()));
+            let old = old.ok_or("this host does not trust the CA that issued its certificate")?;
+            keys.credentials.authority_pem = format!("{old}{certificate_pem}");
+            return Ok(());
+        }
+        if shown != Some(step.authority) {
+            let issued = self
+                .ask_certificate(&keys.credentials, step.authority)
+                .await?;
+            if !pki::is_signed_by(&issued, certificate_pem, self.wall_time()) {
+                return Err("the issued certificate is not valid for the new CA".to_owned());
+            }
+            keys.credentials.certificate_pem = issued;
+        }
+        if step.phase == Phase::Drop {
+            let new = keys.credentials.trusted(*step.authority.as_bytes());
+            keys.credentials.authority_pem = new.ok_or("this host does not trust the new CA")?;
+            keys.authorities
+                .retain(|held| id(held) == Some(step.authority));
+        }
+        Ok(())
+    }
+
+    /// Of this host itself, or of a voter.
+    async fn ask_certificate(
+        &self,
+        credentials: &Credentials,
+        authority: Digest,
+    ) -> Result<String, String> {
+        let request = Request::again(credentials).map_err(|error| error.to_string())?;
+        let ask = CertifyAsk {
+            authority,
+            csr_pem: request.csr_pem,
+        };
+        if let Some(issued) = self.certify(self.replica.me(), &ask) {
+            return Ok(issued);
+        }
+        let issued = self.ask_voters(wire::CERTIFY, &ask, |issued| issued);
+        issued
+            .await
+            .ok_or_else(|| "failed to reach a voter that can sign with the new CA".to_owned())
+    }
+
+    async fn fetch(&self, wanted: Digest) -> Result<Authority, String> {
+        let taken = |answer: AuthorityAnswer| {
+            let (certificate_pem, key_pem) = answer?;
+            let got = Authority {
+                certificate_pem,
+                key_pem,
+            };
+            // One that lags behind may answer with the CA before.
+            (id(&got) == Some(wanted)).then_some(got)
+        };
+        let got = self.ask_voters(wire::AUTHORITY, &(), taken);
+        got.await
+            .ok_or_else(|| "failed to reach a voter that has the CA key".to_owned())
+    }
+
+    /// Until one has what is wanted.
+    async fn ask_voters<A: Serialize, T: DeserializeOwned, W>(
+        &self,
+        path: &str,
+        ask: &A,
+        wanted: impl Fn(T) -> Option<W>,
+    ) -> Option<W> {
+        let peers = self.replica.member().peer_client();
+        let me = self.replica.me();
+        let voters = self.replica.consensus().voters.into_iter().map(MemberId);
+        for voter in voters.filter(|voter| *voter != me) {
+            let answer = client::ask(&peers, voter, path, ask, ASK_TIMEOUT).await;
+            if let Some(found) = answer.ok().and_then(&wanted) {
+                return Some(found);
+            }
+        }
+        None
+    }
+
+    /// On disk first: after a crash this host must still be what others took it for.
+    async fn take_into_use(&self, keys: Keys) -> Result<(), String> {
+        let (local_host, kept) = (Arc::clone(&self.local_host), keys.clone());
+        let written = off_runtime(move || local_host.keep(&kept)).await;
+        written.map_err(|error| error.to_string())?;
+        if keys.credentials != self.held.lock().keys.credentials {
+            let renewed = self.replica.member().renew(&keys.credentials);
+            renewed.map_err(|error| error.to_string())?;
+        }
+        let mut held = self.held.lock();
+        held.issuer = keys.issuer();
+        held.lasts_as_long_as_ca = keys.lasts_as_long_as_ca();
+        held.keys = keys;
+        Ok(())
+    }
+
+    /// Has the leader do it, wherever it is.
+    pub(super) async fn replace_anywhere(&self, ask: ReplaceAsk) -> Result<Reply, WriteError> {
+        let here = || -> BoxFuture<'_, _> { Box::pin(self.replace(&ask)) };
+        self.ask_leader(wire::REPLACE, &ask, here, STEER_TIMEOUT)
+            .await?
+    }
+
+    /// Begins the replacement, if this member leads: the new CA's key is on this disk before the log knows of it.
+    pub async fn replace(&self, ask: &ReplaceAsk) -> SteerAnswer {
+        if !self.leads() {
+            return Answer::NotLeader;
+        }
+        let _one = self.renewing.lock().await;
+        let state = self.replica.state();
+        if step(&state).is_some_and(|step| step.phase != Phase::Trust) {
+            return Answer::Known(Ok(Reply::Unchanged));
+        }
+        let refused = |why: String| {
+            let refusal = Refusal::CaNotReplaced { why };
+            Answer::Known(Err(WriteError::Refused(refusal)))
+        };
+        let new = match &ask.given {
+            Some((certificate_pem, key_pem)) => {
+                Authority::given(certificate_pem, key_pem, self.wall_time())
+            }
+            // By a majority's clock: to every host it must be valid at once.
+            None => Authority::create(&self.identity.cluster, time(self.replica.wall_ms())),
+        };
+        let new = match new {
+            Ok(new) => new,
+            Err(error) => return refused(error.to_string()),
+        };
+        let Some(authority) = id(&new).filter(|new| Some(*new) != self.held.issuer()) else {
+            return refused("the cluster already uses this CA".to_owned());
+        };
+        let command = Command::ReplaceAuthority(ReplaceAuthority {
+            certificate_pem: new.certificate_pem.clone(),
+            authority,
+        });
+        let mut keys = self.held.keys();
+        keys.authorities.push(new);
+        if let Err(why) = self.take_into_use(keys).await {
+            return refused(why);
+        }
+        let call = Call {
+            actor: ask.actor.clone(),
+            reason: ask.reason.clone(),
+            request: None,
+            command,
+        };
+        Answer::Known(self.put(call).await)
+    }
+
+    /// The CA whose key every voter is to hold.
+    fn newest(&self) -> Option<Digest> {
+        let step = step(&self.replica.state());
+        step.map(|step| step.authority).or(self.held.issuer())
+    }
+
+    /// By this host's own clock, as TLS sees it.
+    pub(super) fn wall_time(&self) -> SystemTime {
+        time(wall_ms(&self.replica.clock().now()))
+    }
+}
+
+fn time(wall_ms: u64) -> SystemTime {
+    SystemTime::UNIX_EPOCH + Duration::from_millis(wall_ms)
+}
+
+fn step(state: &State) -> Option<Step> {
+    state.head.authority.as_ref().map(|known| known.step)
+}
+
+/// SHA-256 of its certificate.
+fn id(authority: &Authority) -> Option<Digest> {
+    let id = pki::fingerprint(&authority.certificate_pem).ok()?;
+    Some(Digest::from_bytes(id))
+}

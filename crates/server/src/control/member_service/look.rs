@@ -1,0 +1,115 @@
+//! One host's look at an artifact and its disk, for a preview that another member makes.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use aegis_updates_core::base::ids::{MemberId, NodeName};
+use aegis_updates_core::base::text::few;
+use aegis_updates_core::base::version::Cluster;
+use aegis_updates_core::plans::spec::{Kind, Release, Spec};
+use aegis_updates_core::state_machine::state::State;
+use futures_util::future::join_all;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use super::MemberService;
+use crate::control::peers::client;
+use crate::control::peers::wire::{self, HostCheck, HostCheckRequest};
+
+/// A preview answers a waiting person.
+const LOOK_TIMEOUT: Duration = Duration::from_secs(3);
+
+impl MemberService {
+    /// What this host sees of the artifact.
+    pub async fn look(&self, ask: HostCheckRequest) -> HostCheck {
+        let origins = self.replica.origins();
+        timeout(LOOK_TIMEOUT, self.local_host.look(ask, origins))
+            .await
+            .unwrap_or_default()
+    }
+
+    pub async fn data_cautions(&self) -> Vec<String> {
+        let cautions = timeout(LOOK_TIMEOUT, self.local_host.data_cautions()).await;
+        cautions.unwrap_or_default()
+    }
+
+    /// Collects the limits of the data checks from the plan's hosts, and groups equal ones.
+    pub(super) async fn data_cautions_everywhere(&self, state: &State, spec: &Spec) -> Vec<String> {
+        if spec.kind() == Kind::Drain {
+            return Vec::new();
+        }
+        if state.head.version < Cluster::SECOND {
+            return vec![
+                "data is not checked until you run `aegis-updates cluster finalize`".to_owned(),
+            ];
+        }
+        let peers = self.replica.member().peer_client();
+        let nodes = state.nodes.values();
+        let nodes = nodes.filter(|node| {
+            spec.nodes
+                .as_ref()
+                .is_none_or(|names| names.contains(&node.name))
+        });
+        let asked = nodes.map(async |node| {
+            let cautions: Vec<String> = match node.member == self.replica.me() {
+                true => self.data_cautions().await,
+                false => client::ask(&peers, node.member, wire::DATA_CAUTIONS, &(), LOOK_TIMEOUT)
+                    .await
+                    .unwrap_or_default(),
+            };
+            (node.name.as_str(), cautions)
+        });
+        let mut nodes_by_caution: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+        for (name, cautions) in join_all(asked).await {
+            for caution in cautions {
+                nodes_by_caution.entry(caution).or_default().push(name);
+            }
+        }
+        let line = |(caution, nodes): (String, Vec<&str>)| format!("on {}: {caution}", few(&nodes));
+        nodes_by_caution.into_iter().map(line).collect()
+    }
+
+    /// What every host sees of it; a host that does not answer is left out.
+    pub(super) async fn look_everywhere(
+        &self,
+        state: &State,
+        release: &Release,
+    ) -> BTreeMap<NodeName, HostCheck> {
+        let ask = HostCheckRequest {
+            url: release.url.clone(),
+            sha256: release.sha256,
+        };
+        let mut looks = JoinSet::new();
+        let me = self.replica.me();
+        let own = state.node_of_member(me).map(|node| node.name.clone());
+        for node in state.nodes.values().filter(|node| node.member != me) {
+            let peers = self.replica.member().peer_client();
+            let (name, member) = (node.name.clone(), node.member);
+            let ask = ask.clone();
+            looks.spawn(async move {
+                let looked = ask_look(&peers, member, &ask).await;
+                (name, looked)
+            });
+        }
+        let mut seen = BTreeMap::new();
+        if let Some(own) = own {
+            seen.insert(own, self.look(ask).await);
+        }
+        while let Some(looked) = looks.join_next().await {
+            if let Ok((name, Some(look))) = looked {
+                seen.insert(name, look);
+            }
+        }
+        seen
+    }
+}
+
+async fn ask_look(
+    peers: &aegis_updates_raft::network::PeerClient,
+    member: MemberId,
+    ask: &HostCheckRequest,
+) -> Option<HostCheck> {
+    client::ask(peers, member, wire::LOOK, ask, LOOK_TIMEOUT)
+        .await
+        .ok()
+}

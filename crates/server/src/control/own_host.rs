@@ -1,0 +1,164 @@
+//! The cluster as the driver of this member's own host sees it. Nothing is decided here.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::ids::NodeName;
+use aegis_updates_core::base::limits::ISOLATED_AFTER;
+use aegis_updates_core::fleet::intent::Permit;
+use aegis_updates_core::fleet::observation::Observation;
+use aegis_updates_core::fleet::view::Sample;
+use aegis_updates_core::host_machine::Applied;
+use aegis_updates_core::plans::spec::{Release, Until};
+use aegis_updates_core::releases::repository::Repository;
+use aegis_updates_core::state_machine::commands::release::roll_newest;
+use aegis_updates_host::adapter::Peer;
+use aegis_updates_host::binary::fetch::shared;
+use aegis_updates_host::binary::fetch::shared::Piece;
+use aegis_updates_host::link::{Link, ProposalError};
+use futures_util::TryFutureExt as _;
+use futures_util::future::BoxFuture;
+use tokio::sync::watch;
+
+use super::member_service::MemberService;
+use super::peers::client;
+use super::peers::wire::{PermitRequest, PieceAsk};
+use super::service::{Service, WriteError};
+
+pub struct OwnHost {
+    pub member_service: Arc<MemberService>,
+    pub node: NodeName,
+}
+
+impl Link for OwnHost {
+    fn applied(&self) -> Option<Applied> {
+        let state = self.member_service.replica().state();
+        let node = state.nodes.get(&self.node)?;
+        let intent = node.intent.as_ref();
+        let plan = intent.and_then(|intent| state.plans.get(&intent.plan));
+        let is_over = |until: Until| match self.contact_age() < ISOLATED_AFTER.as_duration() {
+            true => until.run_ms <= state.run_ms(),
+            false => until.wall_ms <= Service::wall_ms(&*self.member_service),
+        };
+        let until = plan.and_then(|plan| plan.until);
+        Some(Applied::of(node, plan, until.is_some_and(is_over)))
+    }
+
+    fn changes(&self) -> watch::Receiver<u64> {
+        self.member_service.replica().published().watch_index()
+    }
+
+    fn term(&self) -> u64 {
+        self.member_service.replica().state().head.term.number
+    }
+
+    fn peers(&self) -> Vec<Peer> {
+        let state = self.member_service.replica().state();
+        let others = state.nodes.values().filter(|node| node.name != self.node);
+        others
+            .map(|node| Peer {
+                name: node.name.to_string(),
+                address: host_and_port(&node.address).to_owned(),
+            })
+            .collect()
+    }
+
+    fn origins(&self) -> Vec<String> {
+        self.member_service.replica().origins()
+    }
+
+    fn repository(&self) -> (Option<Repository>, u64) {
+        let state = self.member_service.replica().state();
+        let repository = state.repositories.get(&()).cloned();
+        (repository, state.head.clock.wall_ms)
+    }
+
+    fn awaited(&self) -> Option<Release> {
+        let state = self.member_service.replica().state();
+        roll_newest::awaited(&state).cloned()
+    }
+
+    fn sender(&self, left_out: &[NodeName]) -> Option<NodeName> {
+        let state = self.member_service.replica().state();
+        let intent = state.nodes.get(&self.node)?.intent.as_ref();
+        let plan = intent.and_then(|intent| state.plans.get(&intent.plan));
+        let mut nodes: Vec<&NodeName> = match plan.filter(|plan| plan.status.is_live()) {
+            Some(plan) => plan.nodes.keys().collect(),
+            None => state.nodes.keys().collect(),
+        };
+        nodes.retain(|name| !left_out.contains(name));
+        shared::sender(&nodes, &self.node).cloned()
+    }
+
+    fn piece(
+        &self,
+        of: &NodeName,
+        sha256: Digest,
+        offset: u64,
+    ) -> BoxFuture<'_, Result<Piece, String>> {
+        let replica = self.member_service.replica();
+        let member = replica.state().nodes.get(of).map(|node| node.member);
+        let absent = format!("{of} is no longer a member of the cluster");
+        Box::pin(async move {
+            let peers = replica.member().peer_client();
+            let ask = PieceAsk { sha256, offset };
+            client::piece(&peers, member.ok_or(absent)?, &ask).await
+        })
+    }
+
+    fn contact_age(&self) -> Duration {
+        self.member_service.replica().commit_age()
+    }
+
+    fn observe(&self, observation: Observation) -> BoxFuture<'_, Result<(), ProposalError>> {
+        Box::pin(
+            self.member_service
+                .observe(observation)
+                .map_err(proposal_error),
+        )
+    }
+
+    fn permit(&self, permit: Permit) -> BoxFuture<'_, Result<(), ProposalError>> {
+        let node = self.node.clone();
+        Box::pin(
+            self.member_service
+                .ask_permit(PermitRequest { node, permit })
+                .map_err(proposal_error),
+        )
+    }
+
+    fn sample(&self, sample: Sample) -> BoxFuture<'_, ()> {
+        Box::pin(self.member_service.send_sample(self.node.clone(), sample))
+    }
+}
+
+fn proposal_error(error: WriteError) -> ProposalError {
+    match error {
+        WriteError::Refused(refusal) => ProposalError::Refused(refusal),
+        WriteError::NotWritten(cause) => ProposalError::NotWritten(cause.to_string()),
+        WriteError::OutcomeUnknown => ProposalError::OutcomeUnknown,
+    }
+}
+
+/// `http://host:port/` as `host:port`.
+fn host_and_port(address: &str) -> &str {
+    let rest = address.split_once("://").map_or(address, |(_, rest)| rest);
+    rest.split('/').next().unwrap_or(rest)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::host_and_port;
+
+    #[test]
+    fn an_address_is_cut_to_host_and_port() {
+        for address in [
+            "http://10.0.0.1:9090",
+            "https://10.0.0.1:9090/x",
+            "10.0.0.1:9090",
+        ] {
+            assert_eq!(host_and_port(address), "10.0.0.1:9090");
+        }
+    }
+}

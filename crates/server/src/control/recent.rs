@@ -1,0 +1,101 @@
+//! The newest records of the journal, kept in memory for those who follow it as it grows: each of them would else read
+//! the same rows from disk.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use aegis_updates_core::journal::record::Record;
+
+use super::service::Place;
+
+/// Seconds of the busiest cluster, and a few hundred kilobytes.
+const RECORDS_MAX: usize = 1_024;
+
+#[derive(Debug, Default)]
+pub struct Recent {
+    records: VecDeque<Arc<Record>>,
+    /// All that came after this place is here.
+    before: Place,
+}
+
+impl Recent {
+    /// Knows nothing up to the entry at `index`.
+    pub const fn after_entry(index: u64) -> Self {
+        Self {
+            records: VecDeque::new(),
+            before: (index, u32::MAX),
+        }
+    }
+
+    pub fn add(&mut self, records: Vec<Record>) {
+        self.records.extend(records.into_iter().map(Arc::new));
+        while self.records.len() > RECORDS_MAX {
+            if let Some(oldest) = self.records.pop_front() {
+                self.before = place(&oldest);
+            }
+        }
+    }
+
+    /// As many as `limit`, oldest first; `None` when not all that came after that place is here.
+    pub fn after(&self, after: Place, limit: usize) -> Option<Vec<Arc<Record>>> {
+        if after < self.before {
+            return None;
+        }
+        let known = self
+            .records
+            .partition_point(|record| place(record) <= after);
+        Some(
+            self.records
+                .iter()
+                .skip(known)
+                .take(limit)
+                .cloned()
+                .collect(),
+        )
+    }
+}
+
+fn place(record: &Record) -> Place {
+    (record.index, record.ordinal)
+}
+
+#[cfg(test)]
+mod tests {
+    use aegis_updates_core::base::digest::Digest;
+    use aegis_updates_core::journal::fact::Fact;
+
+    use super::*;
+
+    fn record(index: u64) -> Record {
+        Record {
+            index,
+            ordinal: 0,
+            term: 1,
+            run_ms: 0,
+            wall_ms: 0,
+            actor: "a".to_owned(),
+            reason: None,
+            fact: Fact::MembershipClosed { done: true },
+            chain: Digest::of(b""),
+            stored_fact: None,
+        }
+    }
+
+    #[test]
+    fn it_gives_what_follows_a_place_or_says_that_it_cannot() {
+        let mut recent = Recent::after_entry(10);
+        recent.add(vec![record(12), record(15)]);
+        let after = |recent: &Recent, place, limit| {
+            let found = recent.after(place, limit)?;
+            Some(found.iter().map(|record| record.index).collect::<Vec<_>>())
+        };
+        assert_eq!(after(&recent, (10, 0), 9), None, "there may be a (10, 1)");
+        assert_eq!(after(&recent, (10, u32::MAX), 9), Some(vec![12, 15]));
+        assert_eq!(after(&recent, (12, 0), 9), Some(vec![15]));
+        assert_eq!(after(&recent, (15, 0), 9), Some(Vec::new()));
+        let last = 100 + RECORDS_MAX as u64;
+        recent.add((100..last).map(record).collect());
+        assert_eq!(after(&recent, (12, 0), 9), None, "forgotten");
+        assert_eq!(after(&recent, (15, 0), 2), Some(vec![100, 101]));
+    }
+}

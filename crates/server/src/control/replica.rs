@@ -1,0 +1,420 @@
+//! This member's copy of the core: writing through whoever leads, reading at a point in the log or as it
+//! is, and the journal. What is written is decided by others.
+
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use aegis_updates_api::member::Order;
+use aegis_updates_core::access::principal::Principal;
+use aegis_updates_core::base::ids::MemberId;
+use aegis_updates_core::base::limits::{CLOCK_SKEW_MAX, RECONNECT_GRACE};
+use aegis_updates_core::journal::fact::Fact;
+use aegis_updates_core::journal::record::Record;
+use aegis_updates_core::state_machine::commands::{
+    Apply, Change, Command, OpenMembership, RaiseVersion, ReleaseSlot,
+};
+use aegis_updates_core::state_machine::refusal::Refusal;
+use aegis_updates_core::state_machine::state::State;
+use aegis_updates_core::state_machine::submission::{Submission, run_ms};
+use aegis_updates_raft::application::Payload;
+use aegis_updates_raft::member::Member;
+use aegis_updates_raft::store::HostClock;
+use aegis_updates_raft::view::{ConsensusView, Participation, Role};
+use serde::Deserialize as _;
+use serde_json::Value;
+use tokio::time::{Instant, sleep_until};
+
+use super::clock;
+use super::evidence::Evidence;
+use super::machine::{Published, decode_reply, encode_submission};
+use super::peers::client;
+use super::peers::wire::{self, SubmitAsk, Written};
+use super::service::{Call, Place, Unavailable, WriteError};
+use crate::migration;
+
+/// How soon a write is tried again when nothing announces that a try could go better: at first, and at
+/// the slowest. A hundred requests that wait for a quorum must not busy the host that waits with them.
+const AGAIN: Duration = Duration::from_millis(20);
+const AGAIN_MAX: Duration = Duration::from_millis(160);
+/// The leader answers this much sooner than its asker gives up, so that the answer still arrives.
+const ANSWER_SPARE: Duration = Duration::from_millis(100);
+
+/// How long a client's write or read may take.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Timeouts {
+    pub write: Duration,
+    pub read: Duration,
+}
+
+impl Default for Timeouts {
+    fn default() -> Self {
+        Self {
+            write: Duration::from_secs(2),
+            read: Duration::from_secs(2),
+        }
+    }
+}
+
+/// Clones share it.
+#[derive(Clone)]
+pub struct Replica(Arc<Inner>);
+
+struct Inner {
+    member: Member,
+    published: Arc<Published>,
+    evidence: Arc<Evidence>,
+    clock: Arc<dyn HostClock>,
+    timeouts: Timeouts,
+    /// When the last entry was stamped here: two entries on their way at once must not both count the
+    /// time since the same earlier one.
+    stamped: Mutex<Instant>,
+    /// The newest moment at which the leader told this member that a majority stood behind it.
+    contact: Mutex<Option<Instant>>,
+    /// Said when it changes.
+    clock_is_wrong: AtomicBool,
+}
+
+impl Replica {
+    pub fn new(
+        member: Member,
+        published: Arc<Published>,
+        evidence: Arc<Evidence>,
+        clock: Arc<dyn HostClock>,
+        timeouts: Timeouts,
+    ) -> Self {
+        Self(Arc::new(Inner {
+            member,
+            published,
+            evidence,
+            clock,
+            timeouts,
+            stamped: Mutex::new(Instant::now()),
+            contact: Mutex::new(None),
+            clock_is_wrong: AtomicBool::new(false),
+        }))
+    }
+
+    pub fn member(&self) -> &Member {
+        &self.0.member
+    }
+
+    pub fn me(&self) -> MemberId {
+        MemberId(self.0.member.id())
+    }
+
+    pub fn clock(&self) -> &dyn HostClock {
+        &*self.0.clock
+    }
+
+    pub fn timeouts(&self) -> Timeouts {
+        self.0.timeouts
+    }
+
+    pub fn published(&self) -> &Published {
+        &self.0.published
+    }
+
+    pub fn evidence(&self) -> &Evidence {
+        &self.0.evidence
+    }
+
+    pub fn state(&self) -> Arc<State> {
+        self.0.published.state()
+    }
+
+    /// Where the cluster lets artifacts come from; nowhere before it is formed.
+    pub fn origins(&self) -> Vec<String> {
+        let state = self.state();
+        let cluster = state.head.cluster.as_ref();
+        cluster.map_or_else(Vec::new, |cluster| cluster.settings.url_allow.clone())
+    }
+
+    pub fn consensus(&self) -> ConsensusView {
+        self.0.member.view()
+    }
+
+    /// The term that this member leads and whose opening entry is applied; `None` when it does not lead,
+    /// or must not decide yet.
+    pub fn opened_term(&self) -> Option<u64> {
+        let view = self.0.member.progress();
+        let state = self.state();
+        let term = &state.head.term;
+        (view.role == Role::Leader && view.term == term.number && term.opened).then_some(view.term)
+    }
+
+    /// Writes through whoever leads, within the write timeout. Tried again only while it is certain that
+    /// nothing was appended.
+    pub async fn submit(&self, call: Call) -> Result<Written, WriteError> {
+        let deadline = Instant::now() + self.0.timeouts.write;
+        self.submit_by(call, deadline).await
+    }
+
+    pub async fn submit_by(&self, call: Call, deadline: Instant) -> Result<Written, WriteError> {
+        self.is_known_everywhere(&call.command)?;
+        let mut pause = AGAIN;
+        loop {
+            let mut applied = self.0.published.watch();
+            let view = self.0.member.progress();
+            if !view.running {
+                return Err(Unavailable::ShuttingDown.into());
+            }
+            let tried = match view.leader {
+                Some(leader) if leader == self.0.member.id() => {
+                    self.write_here(&call, deadline).await
+                }
+                Some(leader) => self.carry(MemberId(leader), &call, deadline).await,
+                None => Err(Unavailable::NoLeader.into()),
+            };
+            let lost = match tried {
+                Err(WriteError::NotWritten(lost)) => lost,
+                // Refused for being early; a refusal changes nothing, and is not kept under its key.
+                Err(WriteError::Refused(Refusal::TermNotOpen)) => Unavailable::NoLeader,
+                known => return known,
+            };
+            let mut progress = self.0.member.watch();
+            let (leader, term, role) = (view.leader, view.term, view.role);
+            // Whichever comes first; each is only a hint that another try may go better.
+            tokio::select! {
+                _ = progress.wait_for(|now| (now.leader, now.term, now.role) != (leader, term, role)) => {}
+                _ = applied.changed() => {}
+                () = sleep_until(deadline.min(Instant::now() + pause)) => {}
+            }
+            if Instant::now() + AGAIN >= deadline {
+                return Err(lost.into());
+            }
+            pause = AGAIN_MAX.min(pause * 2);
+        }
+    }
+
+    /// Appends here, as the leader, once this term's opening entry is applied.
+    pub async fn write_here(&self, call: &Call, deadline: Instant) -> Result<Written, WriteError> {
+        let term = self.opened_term().ok_or(Unavailable::NoLeader)?;
+        self.is_known_everywhere(&call.command)?;
+        let mut call = call.clone();
+        self.say_who_was_heard(term, &mut call.command);
+        self.propose_in(term, call, deadline).await
+    }
+
+    /// This member's store is an older copy of itself, and it takes no part.
+    pub fn is_outdated(&self) -> bool {
+        *self.member().participation().borrow() == Participation::Outdated
+    }
+
+    /// The refusal of an entry kind whose cluster version is not reached: in the log it would stop the
+    /// members that do not know it.
+    fn is_known_everywhere(&self, command: &Command) -> Result<(), WriteError> {
+        let (asked, current) = (command.since(), self.state().head.version);
+        match asked > current {
+            true => Err(WriteError::Refused(Refusal::ClusterVersion {
+                asked,
+                current,
+            })),
+            false => Ok(()),
+        }
+    }
+
+    /// Only the leader knows which hosts answer; whatever the caller wrote is overwritten.
+    fn say_who_was_heard(&self, term: u64, command: &mut Command) {
+        let (node, heard) = match command {
+            Command::ReleaseSlot(ReleaseSlot { node, heard, .. }) => (node, heard),
+            Command::OpenMembership(OpenMembership {
+                change: Change::Remove { node, reachable },
+            }) => (node, reachable),
+            Command::RaiseVersion(RaiseVersion { supported, .. }) => {
+                *supported = self.0.evidence.supported(term);
+                return;
+            }
+            _ => return,
+        };
+        let within = RECONNECT_GRACE.as_duration();
+        *heard = self.0.evidence.heard_within(term, node, within);
+    }
+
+    /// Appends here while this member leads exactly `term`.
+    pub async fn propose_in(
+        &self,
+        term: u64,
+        call: Call,
+        deadline: Instant,
+    ) -> Result<Written, WriteError> {
+        let opening = matches!(call.command, Command::OpenTerm(_));
+        let bytes = encode_submission(&self.stamp(call)).map_err(|error| {
+            tracing::error!(%error, "failed to encode a command");
+            WriteError::NotWritten(Unavailable::NoLeader)
+        })?;
+        let payload = match opening {
+            true => Payload::opening(bytes),
+            false => Payload::new(bytes),
+        };
+        let within = deadline.saturating_duration_since(Instant::now());
+        let proposed: Result<_, WriteError> =
+            self.0.member.propose_in_term(term, payload, within).await;
+        let reply = proposed?;
+        let result = decode_reply(&reply.bytes).map_err(|error| {
+            tracing::error!(%error, index = reply.index, "failed to decode the reply to a log entry");
+            WriteError::OutcomeUnknown
+        })?;
+        Ok(Written {
+            index: reply.index,
+            reply: result.map_err(WriteError::Refused)?,
+        })
+    }
+
+    /// `run` moves by the monotonic time since this member applied the previous entry, one step at most.
+    fn stamp(&self, call: Call) -> Submission {
+        let now = Instant::now();
+        let applied_at = self.0.published.newest().at;
+        let mut stamped = self
+            .0
+            .stamped
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let elapsed = now.saturating_duration_since(applied_at.max(*stamped));
+        *stamped = now;
+        let elapsed_ms = millis(elapsed);
+        let since_applied = now.saturating_duration_since(applied_at);
+        let Call {
+            actor,
+            reason,
+            request,
+            command,
+        } = call;
+        Submission {
+            elapsed_ms,
+            run_ms: run_ms(elapsed_ms, millis(since_applied)),
+            wall_ms: self.wall_ms(),
+            actor,
+            reason,
+            request,
+            command,
+        }
+    }
+
+    /// What this leader's entries say of the wall clock: its own counts no more than any other voter's, and without
+    /// the word of a majority the time is the log's, and as long since as this member's monotonic clocks say.
+    pub fn wall_ms(&self) -> u64 {
+        let own_ms = clock::wall_ms(&self.0.clock.now());
+        let state = self.state();
+        let term = self.0.member.progress().term;
+        let voters = &state.head.membership.voters;
+        let wall_ms = self
+            .0
+            .evidence
+            .majority_wall_ms(term, voters, self.me(), own_ms);
+        let Some(wall_ms) = wall_ms else {
+            // The state was read before: never longer than it is.
+            let elapsed_ms = millis(self.0.published.newest().at.elapsed());
+            let newest = self.member().idle_since();
+            let now = self.0.clock.now();
+            return clock::without_a_majority(&state.head, newest.as_ref(), &now, elapsed_ms);
+        };
+        let wrong = wall_ms.abs_diff(own_ms) > CLOCK_SKEW_MAX.0;
+        if wrong != self.0.clock_is_wrong.swap(wrong, Ordering::Relaxed) {
+            match wrong {
+                true => tracing::warn!(
+                    own_ms,
+                    wall_ms,
+                    "this host's clock differs from the majority of the members"
+                ),
+                false => tracing::info!(
+                    "this host's clock agrees with the majority of the members again"
+                ),
+            }
+        }
+        wall_ms
+    }
+
+    async fn carry(
+        &self,
+        leader: MemberId,
+        call: &Call,
+        deadline: Instant,
+    ) -> Result<Written, WriteError> {
+        let left = deadline.saturating_duration_since(Instant::now());
+        let Call {
+            actor,
+            reason,
+            request,
+            command,
+        } = call.clone();
+        let ask = SubmitAsk {
+            actor,
+            reason,
+            request,
+            command,
+            within_ms: millis(left.saturating_sub(ANSWER_SPARE)),
+        };
+        let peers = self.0.member.peer_client();
+        client::ask(&peers, leader, wire::SUBMIT, &ask, left).await?
+    }
+
+    /// This member's state, once it holds all that was committed when the read began.
+    pub async fn read(&self) -> Result<Arc<State>, Unavailable> {
+        self.0.member.read_index(self.0.timeouts.read).await?;
+        Ok(self.state())
+    }
+
+    /// The leader said that a majority stood behind it at `at`.
+    pub fn note_contact(&self, at: Instant) {
+        let mut contact = self
+            .0
+            .contact
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        *contact = Some(contact.map_or(at, |known| known.max(at)));
+    }
+
+    /// How long ago this member last knew that the cluster could commit.
+    pub fn commit_age(&self) -> Duration {
+        let contact = *self
+            .0
+            .contact
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let applied_at = self.0.published.newest().at;
+        let known = contact.map_or(applied_at, |contact| contact.max(applied_at));
+        let heard = known.elapsed();
+        let view = self.consensus();
+        view.quorum_ack_age.map_or(heard, |age| age.min(heard))
+    }
+
+    /// Journal records that come after `after` in that order.
+    pub fn journal(
+        &self,
+        order: Order,
+        after: Option<Place>,
+        limit: usize,
+    ) -> io::Result<Vec<Record>> {
+        let (first, end) = (Vec::new(), Record::key(u64::MAX, u32::MAX));
+        let (from, to) = match (order, after) {
+            (_, None) => (first, end),
+            (Order::Newest, Some((index, ordinal))) => (first, Record::key(index, ordinal)),
+            (Order::Oldest, Some((index, u32::MAX))) => (Record::key(index + 1, 0), end),
+            (Order::Oldest, Some((index, ordinal))) => (Record::key(index, ordinal + 1), end),
+        };
+        let backwards = order == Order::Newest;
+        let rows = self.0.member.journal(&from, &to, limit, backwards)?;
+        let read = rows.into_iter().map(|(_, row)| {
+            let stored: Record<Value> = serde_json::from_slice(&row)?;
+            stored
+                .parse_fact(|fact| Fact::deserialize(fact).or_else(|_| migration::parse_fact(fact)))
+        });
+        read.collect::<Result<_, _>>().map_err(io::Error::other)
+    }
+
+    /// A call in this member's own name.
+    pub fn own(&self, command: Command) -> Call {
+        Call {
+            actor: Principal::Member { member: self.me() },
+            reason: None,
+            request: None,
+            command,
+        }
+    }
+}
+
+pub fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}

@@ -1,0 +1,88 @@
+//! Wires up the data checks, and runs their helper process.
+
+use std::ffi::OsString;
+use std::path::Path;
+use std::sync::Arc;
+
+use aegis_updates_host::adapter::Adapter;
+use aegis_updates_host::link::Link;
+use aegis_updates_host::process::ProcessManager;
+use aegis_updates_host::protection::helper::{Helper, Job};
+use aegis_updates_host::protection::{Protector, helper};
+
+use super::data_directory::DataDirectory;
+use super::{host, supervisor_commands};
+use crate::config::Config;
+use crate::config::load::load;
+
+pub fn helper(config: &Config, config_path: &Path) -> Helper {
+    let program = std::env::current_exe().map_or_else(|_| "aegis-updates".into(), OsString::from);
+    let config_path = std::path::absolute(config_path).unwrap_or_else(|_| config_path.to_owned());
+    Helper {
+        directory: DataDirectory::of(config).data_checks(),
+        command: vec![
+            program,
+            "data-helper".into(),
+            "--config".into(),
+            config_path.into(),
+        ],
+        transient_unit: supervisor_commands::transient_unit(),
+    }
+}
+
+pub fn protector(
+    config: &Config,
+    config_path: &Path,
+    adapter: Arc<Adapter>,
+    process: Arc<dyn ProcessManager>,
+    link: Arc<dyn Link>,
+) -> Protector {
+    let (places, database) = (DataDirectory::of(config), &config.database);
+    let (path, is_supervised) = (config_path.to_owned(), process.uses_configured_launch());
+    let configured_launch = move || {
+        let config = load(&path, std::env::vars())
+            .ok()
+            .filter(|_| is_supervised)?;
+        Some(host::supervisor_settings(&config).ok()?.launch())
+    };
+    Protector {
+        adapter,
+        process,
+        link,
+        helper: helper(config, config_path),
+        install: database.install(),
+        binaries: vec![places.artifacts, places.backups],
+        address: host::host_and_port(&database.address)
+            .unwrap_or_default()
+            .to_owned(),
+        data_dir: database.data(),
+        configured_launch: Arc::new(configured_launch),
+        may_hold_writes: true.into(),
+    }
+}
+
+/// `aegis-updates data-helper`.
+pub async fn run(config_path: &Path, job_path: &Path, isolated: bool) -> Result<(), String> {
+    // The lines after the first quote the file, which can hold secrets.
+    let first_line = |error: String| error.lines().next().unwrap_or_default().to_owned();
+    let mut config =
+        load(config_path, std::env::vars()).map_err(|error| first_line(error.to_string()))?;
+    let job = helper::read(job_path)?;
+    if let Job::Trial(trial) = &job {
+        let database = &mut config.database;
+        let mut url = url::Url::parse(&database.address).map_err(|error| error.to_string())?;
+        database.tls_name = database.tls_name.take().or(url.domain().map(str::to_owned));
+        if url.set_ip_host(trial.address.ip()).is_ok() {
+            database.address = format!("{}://{}", url.scheme(), trial.address);
+        }
+    }
+    let adapter = host::adapter(&config).map_err(|error| error.to_string())?;
+    helper::execute(
+        job,
+        job_path,
+        &adapter,
+        &config.database.install(),
+        isolated,
+    )
+    .await
+}

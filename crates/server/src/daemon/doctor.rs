@@ -1,0 +1,266 @@
+//! `doctor`: looks at all that may be wrong on this host, starts and changes nothing, and says what to type.
+
+use std::net::{SocketAddr, TcpListener};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use aegis_updates_api::client::{Client, Endpoint, Settings};
+use aegis_updates_api::cluster::Cluster;
+use aegis_updates_api::member::Consistency;
+use aegis_updates_core::base::duration::Millis;
+use aegis_updates_core::base::limits::RECONNECT_GRACE;
+use aegis_updates_host::binary::archive::unpacked;
+use aegis_updates_host::binary::{require_writable, room};
+use aegis_updates_host::install::Install;
+use aegis_updates_host::process::keeper::{Keeper, keeper_of};
+use aegis_updates_host::process::proc;
+use aegis_updates_host::{files, marker};
+use rustix::fs::StatVfsMountFlags;
+
+use super::data_directory::DataDirectory;
+use super::host;
+use super::identity::Identity;
+use crate::config::check::{check, host_is_local};
+use crate::config::database::Manager;
+use crate::config::{Config, DEFAULT_PATH};
+
+/// Of the disk that holds log, artifacts and backups.
+const ROOM_LEAST: u64 = 1 << 30;
+
+const ASK_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// What was looked at, and what is wrong with it and helps.
+pub struct Finding {
+    pub about: String,
+    pub wrong: Option<String>,
+}
+
+/// Blocking.
+pub async fn examine(config: &Config, path: &Path) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    let mut about = |about: &str, wrong: Option<String>| {
+        let about = about.to_owned();
+        findings.push(Finding { about, wrong });
+    };
+    let configured = check(config).iter().map(ToString::to_string).collect();
+    let configured = [configured, host::problems(config)].concat();
+    about(
+        "configuration",
+        Some(configured.join("; ")).filter(|all| !all.is_empty()),
+    );
+    for (name, address) in [
+        ("listen.api", config.listen.api),
+        ("listen.members", config.listen.members),
+        ("listen.probes", config.listen.probes),
+        ("listen.agent_check", config.listen.agent_check),
+    ] {
+        about(&format!("{name} {address}"), taken(address, path));
+    }
+    of_host(config, path, &mut about);
+    match host::adapter(config) {
+        Ok(adapter) => {
+            let sample = adapter.health().await;
+            about("database", (!sample.healthy).then_some(sample.detail));
+        }
+        Err(error) => about("database", Some(error.to_string())),
+    }
+    let identity = Identity::load(&config.node.data_dir, &config.node.name);
+    let cluster = identity.ok().flatten().map(|identity| identity.cluster);
+    let is_member = cluster.is_some();
+    let installed = config.database.install();
+    let owner = marker::owner(installed.replaced());
+    let owner = owner
+        .ok()
+        .flatten()
+        .filter(|owner| Some(owner) != cluster.as_ref());
+    about(
+        "ownership",
+        owner.map(|owner| {
+            let marker = marker::path(installed.replaced());
+            let marker = marker.display();
+            format!(
+                "cluster {owner} manages this database. Check that node.data_dir is correct. If that \
+                 cluster is gone, delete {marker}"
+            )
+        }),
+    );
+    if is_member {
+        about("quorum", leaderless(config).await);
+    }
+    let port = host::port(config).unwrap_or_default();
+    let pid = proc::serving(&installed, port);
+    let manager = match pid.and_then(unkept) {
+        None => silent_manager(config, path).await,
+        unkept => unkept,
+    };
+    about("process manager", manager);
+    findings
+}
+
+/// Says what is wrong on this host, each time that it is called. Blocking.
+pub fn for_previews(config: Config, path: PathBuf) -> impl Fn() -> Vec<String> {
+    move || {
+        let mut all = Vec::new();
+        of_host(&config, &path, |about, wrong| {
+            all.extend(wrong.map(|wrong| format!("{about}: {wrong}")))
+        });
+        all
+    }
+}
+
+/// What may go wrong under a running daemon without its samples telling.
+fn of_host(config: &Config, path: &Path, mut about: impl FnMut(&str, Option<String>)) {
+    about("configuration permissions", writable(path));
+    about(&who_reaches(config), unreached(config));
+    let places = DataDirectory::of(config);
+    let installed = config.database.install();
+    let install = files::parent(installed.replaced());
+    about(
+        &format!("install directory {}", install.display()),
+        not_writable(install).or_else(|| unlinked(&installed)),
+    );
+    about(
+        &format!("disk space in {}", places.data_dir.display()),
+        no_room(&places.data_dir),
+    );
+    about("clock", unsynchronised());
+}
+
+fn unlinked(installed: &Install) -> Option<String> {
+    installed.link()?;
+    let root = unpacked::root(installed);
+    root.err().map(|error| error.to_string())
+}
+
+/// The file names programs that run with the daemon's rights.
+fn writable(path: &Path) -> Option<String> {
+    let file = std::fs::metadata(path).ok()?;
+    let (owner, mode) = (file.uid(), file.mode());
+    let trusted = owner == 0 || owner == rustix::process::geteuid().as_raw();
+    (mode & 0o022 != 0 || !trusted).then(|| {
+        let path = path.display();
+        format!("other users can modify {path}, which specifies commands that the daemon runs. Run `chown root {path}; chmod go-w {path}`")
+    })
+}
+
+/// Asks as the daemon does. Our own supervisor is the daemon's to start.
+async fn silent_manager(config: &Config, path: &Path) -> Option<String> {
+    config.database.manager.filter(|it| *it != Manager::Own)?;
+    let manager = match host::process(config, path) {
+        Ok(manager) => manager,
+        Err(error) => return Some(error.to_string()),
+    };
+    match manager.running().await {
+        Err(error) => Some(error.to_string()),
+        Ok(Some(_)) => None,
+        Ok(None) => {
+            let unit = config.database.unit.as_deref().unwrap_or("NAME");
+            let (start, log) = match config.database.manager {
+                Some(Manager::Systemd) => ("systemctl start", "journalctl -u"),
+                Some(Manager::Pm2) => ("pm2 start", "pm2 logs"),
+                _ => return Some("the database is not running".to_owned()),
+            };
+            Some(match manager.managed().await.is_held {
+                true => format!(
+                    "the database was stopped outside aegis-updates. Start it with `{start} {unit}`"
+                ),
+                false => {
+                    format!("the database is not running. Run `{log} {unit}` to find the cause")
+                }
+            })
+        }
+    }
+}
+
+/// Asks this host's daemon; where none runs nothing is said.
+async fn leaderless(config: &Config) -> Option<String> {
+    let client = Client::new(Settings {
+        endpoints: vec![Endpoint::ControlSocket(config.node.control_socket.clone())],
+        token: None,
+        authority: None,
+        timeout: ASK_TIMEOUT,
+        consistency: Some(Consistency::Local),
+        reason: None,
+        request_key: None,
+    });
+    let cluster: Cluster = client.ok()?.get("/cluster").await.ok()?;
+    let silent = Millis(cluster.stale_ms?);
+    (silent > RECONNECT_GRACE).then(|| {
+        format!(
+            "no contact with a majority of the members for {silent}. Start the daemons on the other \
+             hosts. If most hosts are permanently lost, stop this daemon and run \
+             `aegis-updates cluster recover`"
+        )
+    })
+}
+
+/// Where the others reach the database, they must reach its daemon.
+fn who_reaches(config: &Config) -> String {
+    let members = config.listen.members_address();
+    match host_is_local(&members) {
+        true => format!("member address {members} (single-host cluster only)"),
+        false => "member address".to_owned(),
+    }
+}
+
+fn unreached(config: &Config) -> Option<String> {
+    let members = config.listen.members_address();
+    let is_apart = !host_is_local(&config.database.address);
+    (is_apart && host_is_local(&members)).then(|| {
+        format!("other hosts cannot reach this daemon at {members}. Set listen.members to an address that they can reach")
+    })
+}
+
+fn taken(address: SocketAddr, config: &Path) -> Option<String> {
+    let error = TcpListener::bind(address).err()?;
+    let holder = proc::listening(address.port()).ok()?.pid;
+    let program = holder.and_then(proc::executable_path);
+    let words = holder.and_then(proc::command_line).unwrap_or_default();
+    let serves = words.get(1).is_some_and(|verb| verb == "serve");
+    let with = words.iter().skip_while(|word| *word != "--config").nth(1);
+    let with = with.map_or(Path::new(DEFAULT_PATH), Path::new);
+    // The daemon of this configuration runs already.
+    if serves && (with == config || with.file_name() == config.file_name()) {
+        return None;
+    }
+    let holder = program.map_or_else(String::new, |path| format!(", held by {}", path.display()));
+    Some(format!("{error}{holder}. Configure a different address"))
+}
+
+fn not_writable(directory: &Path) -> Option<String> {
+    let error = require_writable(directory).err()?;
+    Some(format!(
+        "{error}. Releases cannot be installed. Run as root, or mount the directory read-write"
+    ))
+}
+
+fn no_room(directory: &Path) -> Option<String> {
+    let existing = directory.ancestors().find(|path| path.exists())?;
+    let mount = rustix::fs::statvfs(existing).ok()?;
+    if mount.f_flag.contains(StatVfsMountFlags::NOEXEC) {
+        return Some("the file system is mounted noexec, so releases cannot be tested there. Set node.data_dir to a directory on another file system".to_owned());
+    }
+    let free = room(existing).ok()?.bytes;
+    (free < ROOM_LEAST).then(|| format!("only {} MiB free. At least 1 GiB is needed", free >> 20))
+}
+
+/// Where nobody can say, nothing is said.
+fn unsynchronised() -> Option<String> {
+    let mut command = std::process::Command::new("timedatectl");
+    let said = command
+        .args(["show", "--property", "NTPSynchronized", "--value"])
+        .output();
+    let said = String::from_utf8(said.ok()?.stdout).ok()?;
+    let wrong = "the system clock is not synchronized, and members must agree on the time. Run `timedatectl set-ntp true`";
+    (said.trim() == "no").then(|| wrong.to_owned())
+}
+
+fn unkept(pid: u32) -> Option<String> {
+    match keeper_of(pid) {
+        Keeper::Other { program } => Some(format!(
+            "the database is managed by `{program}`. Set database.manager = \"command\" and configure database.commands"
+        )),
+        _ => None,
+    }
+}

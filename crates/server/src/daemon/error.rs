@@ -1,0 +1,122 @@
+//! Why a daemon does not start, or does not go on, and with which status its process ends.
+
+use std::net::SocketAddr;
+use std::{fmt, io};
+
+use aegis_updates_host::{files, json_file, ledger_file, lock, marker, process};
+use aegis_updates_raft::member::StartError;
+use aegis_updates_raft::pki;
+use aegis_updates_raft::store::OpenError;
+
+use super::{form, host, identity};
+
+/// What is stored cannot be used: starting again at once would meet the same.
+pub const EXIT_STORAGE: u8 = 70;
+/// The configuration, or what it names on this host, must be changed by a person.
+pub const EXIT_CONFIGURATION: u8 = 78;
+/// Anything else may be better on the next start.
+const EXIT_FAILED: u8 = 1;
+
+#[derive(Debug)]
+pub enum Error {
+    /// Neither formed nor joined.
+    NoCluster,
+    Form(form::Error),
+    Identity(identity::Error),
+    Credentials(pki::Error),
+    NoCredentials,
+    Tls(String),
+    Marker(marker::Error),
+    Host(host::Error),
+    Process(process::Error),
+    Ledger(ledger_file::Error),
+    Lock(lock::Error),
+    Listen {
+        address: SocketAddr,
+        source: io::Error,
+    },
+    Store(OpenError),
+    /// No thread for consensus.
+    Consensus(io::Error),
+    Start(StartError),
+    Clock(io::Error),
+    Files(files::Error),
+    /// The data directory is in a newer format, or its migration failed.
+    Format(crate::migration::Error),
+    /// The store failed while running.
+    Fatal(String),
+}
+
+impl Error {
+    pub fn exit_code(&self) -> u8 {
+        match self {
+            // The address may come: whoever started this is to try again.
+            Self::Listen { source, .. } if source.kind() == io::ErrorKind::AddrNotAvailable => {
+                EXIT_FAILED
+            }
+            Self::Format(crate::migration::Error::InUse(_)) => EXIT_FAILED,
+            Self::Marker(marker::Error::Io(error)) if json_file::is_too_new(error) => EXIT_STORAGE,
+            Self::NoCluster
+            | Self::Identity(identity::Error::Foreign { .. })
+            | Self::NoCredentials
+            | Self::Tls(_)
+            | Self::Marker(_)
+            | Self::Host(_)
+            | Self::Process(_)
+            | Self::Ledger(ledger_file::Error::Foreign { .. })
+            | Self::Form(
+                form::Error::Member { .. }
+                | form::Error::Owned { .. }
+                | form::Error::Refused(_)
+                | form::Error::Origins(_),
+            )
+            | Self::Listen { .. } => EXIT_CONFIGURATION,
+            Self::Store(_)
+            | Self::Start(_)
+            | Self::Files(_)
+            | Self::Format(_)
+            | Self::Fatal(_)
+            | Self::Ledger(ledger_file::Error::Io(_))
+            | Self::Identity(identity::Error::Io(_))
+            | Self::Credentials(_) => EXIT_STORAGE,
+            Self::Form(_) | Self::Lock(_) | Self::Clock(_) | Self::Consensus(_) => EXIT_FAILED,
+        }
+    }
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NoCluster => f.write_str(
+                "this host is not a member of a cluster. To create one, run `aegis-updates cluster init`. \
+                 To join one, save the output of `aegis-updates cluster join-token` on a member to \
+                 FILE, then run `aegis-updates cluster join --join-token-file FILE` here",
+            ),
+            Self::Form(error) => error.fmt(f),
+            Self::Identity(error) => error.fmt(f),
+            Self::Credentials(error) => error.fmt(f),
+            Self::NoCredentials => f.write_str(
+                "the member key is missing from the data directory; remove this node with \
+                 `aegis-updates cluster remove NODE` on another member, then join it again",
+            ),
+            Self::Tls(reason) => write!(f, "invalid [tls] configuration: {reason}"),
+            Self::Marker(error) => error.fmt(f),
+            Self::Host(error) => error.fmt(f),
+            Self::Process(error) => error.fmt(f),
+            Self::Ledger(error) => error.fmt(f),
+            Self::Lock(error) => error.fmt(f),
+            Self::Listen { address, source } => {
+                write!(f, "failed to listen on {address}: {source}")
+            }
+            Self::Store(error) => error.fmt(f),
+            Self::Start(error) => error.fmt(f),
+            Self::Consensus(error) => write!(f, "failed to run the Raft thread: {error}"),
+            Self::Clock(error) => write!(f, "failed to read the system clocks: {error}"),
+            Self::Files(error) => write!(f, "{error}: {}", error.source),
+            Self::Format(error) => error.fmt(f),
+            Self::Fatal(reason) => write!(f, "the daemon stopped after a fatal error: {reason}"),
+        }
+    }
+}
+
+impl std::error::Error for Error {}

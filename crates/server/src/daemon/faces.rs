@@ -1,0 +1,191 @@
+//! The listeners of a daemon: the API over TCP and the control socket, the probes, the agent check.
+//! What they answer is the faces' own.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fs, io};
+
+use aegis_updates_host::files;
+use aegis_updates_host::files::at;
+use aegis_updates_host::readiness::{Switch, serve_agent_check};
+use tokio::net::{TcpListener, UnixListener};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+
+use super::error::Error;
+use crate::config::Config;
+use crate::control::member_service::MemberService;
+use crate::control::service::Service;
+use crate::http::api::Api;
+use crate::http::middleware::names::Names;
+use crate::http::transport::certificate::Certificate;
+use crate::http::transport::listen;
+use crate::http::{probes, router};
+
+/// The group of the socket's directory may ask; everybody else on the host may not.
+const CONTROL_SOCKET_MODE: u32 = 0o660;
+
+/// A network that takes longer is waited for by whoever starts this daemon again.
+const ADDRESS_WITHIN: Duration = Duration::from_secs(30);
+const ADDRESS_AGAIN: Duration = Duration::from_millis(200);
+
+/// Certificates are renewed weeks before they end.
+const RENEW_EVERY: Duration = Duration::from_secs(60);
+
+/// Bound before anything else runs, so that a busy port is an error at once.
+pub struct Listeners {
+    api: TcpListener,
+    tls: Option<Arc<Certificate>>,
+    names: Names,
+    probes: TcpListener,
+    agent_check: TcpListener,
+    control: UnixListener,
+}
+
+impl Listeners {
+    pub async fn bind(config: &Config) -> Result<Self, Error> {
+        let listen = &config.listen;
+        let tls = match &config.tls {
+            None => None,
+            Some(tls) => Some(Certificate::read(&tls.certificate, &tls.key).map_err(Error::Tls)?),
+        };
+        Ok(Self {
+            api: bind(listen.api).await?,
+            tls,
+            names: names(config),
+            probes: bind(listen.probes).await?,
+            agent_check: bind(listen.agent_check).await?,
+            control: bind_control(&config.node.control_socket).map_err(Error::Files)?,
+        })
+    }
+}
+
+/// What the configuration calls this daemon.
+fn names(config: &Config) -> Names {
+    if config.tls.is_some() {
+        return Names::Certified;
+    }
+    let listen = &config.listen;
+    let advertised = url::Url::parse(&listen.api_address(false)).ok();
+    let advertised = advertised.and_then(|url| Some(url.host_str()?.to_owned()));
+    let own = advertised.into_iter().chain([config.node.name.to_string()]);
+    Names::Listed(own.chain(listen.page_names.clone()).collect())
+}
+
+/// At a boot the host's address may come after this daemon.
+async fn bind(address: SocketAddr) -> Result<TcpListener, Error> {
+    let end = Instant::now() + ADDRESS_WITHIN;
+    let mut is_told = false;
+    loop {
+        match TcpListener::bind(address).await {
+            Err(error)
+                if error.kind() == io::ErrorKind::AddrNotAvailable && Instant::now() < end =>
+            {
+                if !std::mem::replace(&mut is_told, true) {
+                    tracing::warn!(%address, "the listen address is not assigned to this host yet; retrying");
+                }
+                sleep(ADDRESS_AGAIN).await;
+            }
+            bound => return bound.map_err(|source| Error::Listen { address, source }),
+        }
+    }
+}
+
+/// A socket that an earlier daemon left is replaced: the executor's lock tells whether one still runs.
+fn bind_control(path: &Path) -> Result<UnixListener, files::Error> {
+    let directory = files::parent(path);
+    fs::create_dir_all(directory).map_err(at("create the directory", directory))?;
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            return Err(at("remove", path)(error));
+        }
+        _ => {}
+    }
+    let listener = UnixListener::bind(path).map_err(at("listen on", path))?;
+    let mode = fs::Permissions::from_mode(CONTROL_SOCKET_MODE);
+    fs::set_permissions(path, mode).map_err(at("set the mode of", path))?;
+    Ok(listener)
+}
+
+/// Serves all of them until `stop`.
+pub fn serve(
+    work: &mut JoinSet<()>,
+    listeners: Listeners,
+    member_service: Arc<MemberService>,
+    switch: &Switch,
+    stop: &CancellationToken,
+) -> Result<(), Error> {
+    let core: Arc<dyn Service> = member_service;
+    let Listeners {
+        api,
+        tls,
+        names,
+        probes,
+        agent_check,
+        control,
+    } = listeners;
+    let shared = Api::new(core, names);
+    let routes = router::router(&shared);
+    let acceptor = tls.as_ref().map(Certificate::acceptor);
+    let acceptor = acceptor.transpose().map_err(Error::Tls)?;
+    work.spawn(listen::serve_tcp(
+        api,
+        acceptor,
+        routes.clone(),
+        stop.clone(),
+    ));
+    work.spawn(renew(tls.clone(), stop.clone()));
+    work.spawn(listen::serve_unix(control, routes, stop.clone()));
+    let listens = probes.local_addr().map(|address| address.ip());
+    let listens = listens.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
+    let probed = probes::router(shared, tls.clone(), listens);
+    work.spawn(listen::serve_tcp(probes, None, probed, stop.clone()));
+    let (check, stop) = (serve_agent_check(agent_check, switch.clone()), stop.clone());
+    work.spawn(async move {
+        tokio::select! {
+            () = check => {}
+            () = stop.cancelled() => {}
+        }
+    });
+    Ok(())
+}
+
+/// Every so often, and at once on SIGHUP: that reloads, as with other daemons, and ends nothing.
+async fn renew(certificate: Option<Arc<Certificate>>, stop: CancellationToken) {
+    let Ok(mut hangup) = signal(SignalKind::hangup()) else {
+        return stop.cancelled().await;
+    };
+    let mut problem = None;
+    loop {
+        tokio::select! {
+            () = stop.cancelled() => return,
+            _ = hangup.recv() => tracing::info!("reloading the API certificate"),
+            () = sleep(RENEW_EVERY), if certificate.is_some() => {}
+        }
+        let Some(certificate) = certificate.clone() else {
+            continue;
+        };
+        match files::off_runtime(move || certificate.refresh()).await {
+            Ok(is_new) => {
+                problem = None;
+                if is_new {
+                    tracing::info!("loaded a new API certificate");
+                }
+            }
+            Err(why) => {
+                if problem.as_ref() != Some(&why) {
+                    tracing::error!(
+                        why,
+                        "failed to reload the API certificate; keeping the previous one"
+                    );
+                }
+                problem = Some(why);
+            }
+        }
+    }
+}

@@ -1,0 +1,335 @@
+//! Forming a cluster and joining one: what a host does once, before it serves. Both may be cut short and
+//! done again. The daemon that serves is not started here.
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use aegis_updates_core::access::secret::{JoinTicket, Secret};
+use aegis_updates_core::base::address::host_of;
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::ids::{MemberId, NodeName};
+use aegis_updates_core::base::version;
+use aegis_updates_core::plans::origins::Origins;
+use aegis_updates_core::state_machine::commands::{FormCluster, JoinCluster, Settings};
+use aegis_updates_core::state_machine::refusal::Refusal;
+use aegis_updates_host::marker;
+use aegis_updates_host::trust::Keyring;
+use aegis_updates_raft::network::{JOIN, ask_to_join};
+use aegis_updates_raft::pki::{self, Authority, Credentials, Request};
+use http::{Method, StatusCode};
+use hyper::body::Bytes;
+
+use super::chance;
+use super::data_directory::DataDirectory;
+use super::former::{self, Former};
+use super::identity::{self, Identity, Joining};
+use crate::config::Config;
+use crate::config::check::host_is_local;
+use crate::control::peers::wire::{self, Admitted, JoinAnswer, JoinAsk};
+use crate::control::service::WriteError;
+
+/// The member's id of whoever forms a cluster.
+const FOUNDER: MemberId = MemberId(1);
+/// The name under which the first administrator's token is kept.
+const FIRST_TOKEN: &str = "admin";
+/// A write, a signature and two hops.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A cluster that was formed on disk; the next `serve` begins it.
+#[derive(Debug)]
+pub struct Formed {
+    pub identity: Identity,
+    /// Shown once.
+    pub token: Secret,
+    pub ca_fingerprint: Digest,
+}
+
+#[derive(Debug)]
+pub enum Error {
+    Identity(identity::Error),
+    /// This host is a member already.
+    Member {
+        cluster: String,
+        node: NodeName,
+        data_dir: PathBuf,
+    },
+    /// It was one, and what is left of that cannot be cleared away.
+    Former(former::Error),
+    Credentials(pki::Error),
+    Directories(aegis_updates_host::files::Error),
+    /// Another cluster looks after this database.
+    Owned {
+        cluster: String,
+        marker: PathBuf,
+    },
+    /// `cluster.url_allow` names no origin that hosts could fetch from.
+    Origins(String),
+    /// The cluster was asked and said no.
+    Refused(Refusal),
+    /// The cluster could not be asked, or could not answer now: try again.
+    Unreachable(String),
+}
+
+/// Makes credentials and identity of a new cluster whose only member this host is, and its CA where none is given.
+pub fn init(config: &Config, given: Option<Authority>) -> Result<Formed, Error> {
+    let places = DataDirectory::of(config);
+    Origins::parse(&config.cluster.url_allow).map_err(|error| Error::Origins(error.to_string()))?;
+    places.create().map_err(Error::Directories)?;
+    refuse_member(config)?;
+    if let Ok(Some(owner)) = marker::owner(config.database.install().replaced()) {
+        return Err(Error::Owned {
+            cluster: owner,
+            marker: marker::path(config.database.install().replaced()),
+        });
+    }
+    let cluster = new_cluster_id(&config.cluster.name);
+    let now = wall_now();
+    let authority = match given {
+        Some(given) => given,
+        None => Authority::create(&cluster, now).map_err(Error::Credentials)?,
+    };
+    let request = Request::create().map_err(Error::Credentials)?;
+    let key = key_of(&request.csr_pem)?;
+    let hosts = [host_of(&config.listen.members_address())];
+    let certificate_pem = authority
+        .issue(&request.csr_pem, &cluster, FOUNDER.0, &hosts, now)
+        .map_err(Error::Credentials)?;
+    let credentials = Credentials {
+        authority_pem: authority.certificate_pem.clone(),
+        certificate_pem,
+        key_pem: request.key_pem,
+    };
+    let ca_fingerprint = fingerprint(&authority.certificate_pem)?;
+    Authority::save(&[authority], &places.tls).map_err(Error::Credentials)?;
+    credentials.save(&places.tls).map_err(Error::Credentials)?;
+    let token = Secret::from_random(chance::bytes());
+    let identity = Identity {
+        cluster: cluster.clone(),
+        member: FOUNDER,
+        incarnation: 1,
+        node: config.node.name.clone(),
+        founding: Some(founder(config, cluster, &token, key)),
+        established: false,
+        recovered: false,
+    };
+    // Last, so that an identity on disk means that all is there.
+    identity.save(&places.data_dir).map_err(Error::Identity)?;
+    Ok(Formed {
+        identity,
+        token,
+        ca_fingerprint,
+    })
+}
+
+fn founder(config: &Config, cluster: String, token: &Secret, key: Digest) -> FormCluster {
+    FormCluster {
+        cluster,
+        node: config.node.name.clone(),
+        member: FOUNDER,
+        address: config.database.told_address().to_owned(),
+        api: config.listen.api_address(config.tls.is_some()),
+        peer: config.listen.members_address(),
+        zone: config.node.zone.clone(),
+        key: Some(key),
+        watched: config.node.joins_watched,
+        settings: Settings {
+            quorum_loss_grace_ms: config.cluster.quorum_loss_grace.0,
+            url_allow: config.cluster.url_allow.clone(),
+            release_source: config.cluster.release_source.clone(),
+            voters_max: config.cluster.max_voters,
+            ..Settings::default()
+        },
+        token: Some((FIRST_TOKEN.to_owned(), token.hash())),
+        version: None,
+    }
+}
+
+/// Asks the cluster that gave the ticket to let this host in, and writes down what it answers.
+pub async fn join(config: &Config, ticket: &JoinTicket) -> Result<Identity, Error> {
+    let places = DataDirectory::of(config);
+    places.create().map_err(Error::Directories)?;
+    let former = Former::find(config, ticket, &places)?;
+    let joining = joining(&places.data_dir)?;
+    let ask = JoinAsk {
+        joiner: JoinCluster {
+            token: ticket.hash(),
+            nonce: joining.nonce,
+            node: config.node.name.clone(),
+            address: config.database.told_address().to_owned(),
+            api: config.listen.api_address(config.tls.is_some()),
+            peer: config.listen.members_address(),
+            zone: config.node.zone.clone(),
+            key: Some(key_of(&joining.csr_pem)?),
+            watched: config.node.joins_watched,
+        },
+        csr_pem: joining.csr_pem.clone(),
+        supports: Some(version::Supported::OURS),
+        owned_by: marker::owner(config.database.install().replaced())
+            .ok()
+            .flatten(),
+    };
+    let admitted = ask_cluster(config, ticket, &ask).await;
+    let admitted = match (admitted, &former) {
+        (Err(Error::Refused(Refusal::NameTaken { .. })), Some(former)) => {
+            return Err(former.refusal(config));
+        }
+        (admitted, _) => admitted?,
+    };
+    if let Some(former) = former {
+        let forgotten = former.forget(admitted.member, &places);
+        forgotten.map_err(Error::Former)?;
+    }
+    let credentials = Credentials {
+        authority_pem: admitted.authority_pem,
+        certificate_pem: admitted.certificate_pem,
+        key_pem: joining.key_pem,
+    };
+    credentials.save(&places.tls).map_err(Error::Credentials)?;
+    if let Some(root) = &ticket.releases {
+        Keyring::expect(&places.trust, root).map_err(Error::Directories)?;
+    }
+    let identity = Identity {
+        cluster: admitted.cluster,
+        member: admitted.member,
+        incarnation: admitted.incarnation,
+        node: config.node.name.clone(),
+        founding: None,
+        established: false,
+        recovered: false,
+    };
+    identity.save(&places.data_dir).map_err(Error::Identity)?;
+    Joining::forget(&places.data_dir).map_err(Error::Identity)?;
+    Ok(identity)
+}
+
+/// The nonce and key of an earlier try, or new ones, on disk before anybody hears of them.
+fn joining(data_dir: &Path) -> Result<Joining, Error> {
+    if let Some(joining) = Joining::load(data_dir).map_err(Error::Identity)? {
+        return Ok(joining);
+    }
+    let request = Request::create().map_err(Error::Credentials)?;
+    let joining = Joining {
+        nonce: Digest::from_bytes(chance::bytes()),
+        csr_pem: request.csr_pem,
+        key_pem: request.key_pem,
+    };
+    joining.save(data_dir).map_err(Error::Identity)?;
+    Ok(joining)
+}
+
+async fn ask_cluster(
+    config: &Config,
+    ticket: &JoinTicket,
+    ask: &JoinAsk,
+) -> Result<Admitted, Error> {
+    let body = wire::encode(ask).map_err(Error::Unreachable)?;
+    let request = http::Request::builder()
+        .method(Method::POST)
+        .uri(JOIN)
+        .body(Bytes::from(body))
+        .map_err(|error| Error::Unreachable(error.to_string()))?;
+    let fingerprint = *ticket.ca_fingerprint.as_bytes();
+    let answer = ask_to_join(&ticket.peer, fingerprint, request, JOIN_TIMEOUT);
+    let answer = answer.await.map_err(|error| {
+        let peer = &ticket.peer;
+        Error::Unreachable(match host_is_local(peer) {
+            true => format!(
+                "{error}. The join token points to {peer}, which is a loopback address. On the host that \
+                 created the token, set listen.members to an address that other hosts can reach, \
+                 restart the daemon and create a new token"
+            ),
+            false => error.to_string(),
+        })
+    })?;
+    if answer.status() != StatusCode::OK {
+        let text = String::from_utf8_lossy(answer.body()).into_owned();
+        return Err(Error::Unreachable(format!(
+            "{} returned {}: {text}",
+            ticket.peer,
+            answer.status()
+        )));
+    }
+    match wire::decode(answer.body()).map_err(Error::Unreachable)? {
+        JoinAnswer::Admitted(admitted) => Ok(admitted),
+        JoinAnswer::OwnedByOther => Err(Error::Owned {
+            cluster: ask.owned_by.clone().unwrap_or_default(),
+            marker: marker::path(config.database.install().replaced()),
+        }),
+        JoinAnswer::NotAdmitted(WriteError::Refused(refusal)) => Err(Error::Refused(refusal)),
+        JoinAnswer::NotAdmitted(error) => Err(Error::Unreachable(error.to_string())),
+        JoinAnswer::NoAuthority(reason) => Err(Error::Unreachable(reason)),
+    }
+}
+
+fn refuse_member(config: &Config) -> Result<(), Error> {
+    let data_dir = &config.node.data_dir;
+    match Identity::load(data_dir, &config.node.name).map_err(Error::Identity)? {
+        None => Ok(()),
+        Some(identity) => Err(Error::Member {
+            cluster: identity.cluster,
+            node: identity.node,
+            data_dir: data_dir.clone(),
+        }),
+    }
+}
+
+fn key_of(csr_pem: &str) -> Result<Digest, Error> {
+    let key = pki::public_key(csr_pem).map_err(Error::Credentials)?;
+    Ok(Digest::from_bytes(key))
+}
+
+/// The CA's certificate as join tickets name it.
+pub fn fingerprint(authority_pem: &str) -> Result<Digest, Error> {
+    let bytes = pki::fingerprint(authority_pem).map_err(Error::Credentials)?;
+    Ok(Digest::from_bytes(bytes))
+}
+
+/// The configured name for people, and chance so that two clusters of one name are two.
+fn new_cluster_id(name: &str) -> String {
+    let suffix: String = Digest::from_bytes(chance::bytes()).to_string();
+    let suffix: String = suffix.chars().take(8).collect();
+    format!("{name}-{suffix}")
+}
+
+#[expect(
+    clippy::disallowed_methods,
+    reason = "certificates are dated by the wall clock"
+)]
+pub fn wall_now() -> SystemTime {
+    SystemTime::now()
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Identity(error) => error.fmt(f),
+            Self::Member {
+                cluster,
+                node,
+                data_dir,
+            } => write!(
+                f,
+                "this host is already a member of cluster {cluster} (data directory {}); to join again, \
+                 first run `aegis-updates cluster remove {node}` on another member",
+                data_dir.display()
+            ),
+            Self::Former(error) => error.fmt(f),
+            Self::Credentials(error) => error.fmt(f),
+            Self::Directories(error) => write!(f, "{error}: {}", error.source),
+            Self::Owned { cluster, marker } => write!(
+                f,
+                "cluster {cluster} already manages this database. If this host was reinstalled, run \
+                 `aegis-updates cluster remove NODE` and `aegis-updates cluster join-token` on another \
+                 member, then `aegis-updates cluster join --join-token-file FILE` here. If that \
+                 cluster is permanently gone, delete {}",
+                marker.display()
+            ),
+            Self::Origins(why) => write!(f, "invalid cluster.url_allow: {why}"),
+            Self::Refused(refusal) => write!(f, "the cluster rejected the join request: {refusal}"),
+            Self::Unreachable(reason) => write!(f, "{reason}; it is safe to retry"),
+        }
+    }
+}
+
+impl std::error::Error for Error {}

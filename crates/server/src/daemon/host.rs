@@ -1,0 +1,371 @@
+//! The host's part, made from its configuration: adapter, process manager, and what the supervisor
+//! reads from the same file. Nothing is started here, and nobody who keeps the database now is replaced.
+
+use std::fmt;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use aegis_updates_core::plans::origins::Origins;
+use aegis_updates_host::adapter::{Adapter, Aegis, Http, RejoinEvidence, aegis, http};
+use aegis_updates_host::binary::Client;
+use aegis_updates_host::files::at;
+use aegis_updates_host::json_file::is_too_new;
+use aegis_updates_host::process::keeper::{Keeper, keeper_of};
+use aegis_updates_host::process::{Command, Outside, Own, Pm2, ProcessManager, Systemd, proc};
+use aegis_updates_host::session::{Owner, ResourceLimits};
+use aegis_updates_host::trust::Keyring;
+use aegis_updates_host::{adapter, files, json_file, supervisor};
+
+use super::data_directory::DataDirectory;
+use super::supervisor_commands;
+use crate::config::database::{Database, Manager};
+use crate::config::{Config, database, environment};
+
+/// The configuration names something that this host does not have.
+#[derive(Debug)]
+pub enum Error {
+    Adapter(adapter::Error),
+    Io(files::Error),
+    Address {
+        address: String,
+    },
+    UnknownUser {
+        user: String,
+    },
+    Environment {
+        path: PathBuf,
+        problem: environment::Problem,
+    },
+    Pm2Home,
+    /// A manager that can only be spoken to by configured commands.
+    Keeper {
+        program: String,
+    },
+}
+
+/// How the daemon reaches the database.
+pub fn adapter(config: &Config) -> Result<Arc<Adapter>, Error> {
+    let database = &config.database;
+    let adapter = match database.adapter {
+        database::Adapter::Aegis => {
+            let credentials = database.credentials_file.as_deref();
+            let credentials = credentials
+                .map(aegis::Credentials::from_file)
+                .transpose()
+                .map_err(Error::Adapter)?;
+            let settings = aegis::Settings {
+                address: host_and_port(&database.address)?.to_owned(),
+                advertised: database
+                    .address_advertised
+                    .as_deref()
+                    .map(|told| host_and_port(told).map(str::to_owned))
+                    .transpose()?,
+                node_id: match &database.node_id {
+                    Some(id) => id.clone(),
+                    None => config.node.name.to_string(),
+                },
+                timeout: database.timeout.as_duration(),
+                authority: database.ca_file.clone(),
+                tls_name: database.tls_name.clone(),
+                rejoin_evidence: match database.rejoin_evidence {
+                    database::RejoinEvidence::Peers => RejoinEvidence::Peers,
+                    database::RejoinEvidence::Own => RejoinEvidence::Itself,
+                },
+            };
+            Adapter::Aegis(Aegis::new(settings, credentials).map_err(Error::Adapter)?)
+        }
+        database::Adapter::Http => {
+            let Some(configured) = &database.http else {
+                return Err(Error::Address {
+                    address: "[database.http] is missing".to_owned(),
+                });
+            };
+            let settings = http::Settings {
+                health: endpoint(&configured.health),
+                version_pointer: configured.version_pointer.clone(),
+                drain: configured.drain.as_ref().map(endpoint),
+                undrain: configured.undrain.as_ref().map(endpoint),
+                flush: configured.flush.as_ref().map(endpoint),
+                safe_to_stop: configured.safe_to_stop.as_ref().map(endpoint),
+                delegate: configured.delegate.as_ref().map(endpoint),
+                backup: configured.backup.as_ref().map(endpoint),
+                probe_arguments: configured.probe_arguments.clone(),
+                inventory: configured.inventory.clone(),
+                timeout: database.timeout.as_duration(),
+            };
+            Adapter::Http(Box::new(Http::new(settings).map_err(Error::Adapter)?))
+        }
+    };
+    Ok(Arc::new(adapter))
+}
+
+fn endpoint(configured: &database::Endpoint) -> http::Endpoint {
+    http::Endpoint {
+        url: configured.url.clone(),
+        method: configured.method.clone(),
+        statuses: configured.statuses.clone(),
+    }
+}
+
+/// Who keeps the database's process. Blocking.
+pub fn process(config: &Config, config_path: &Path) -> Result<Arc<dyn ProcessManager>, Error> {
+    let port = port(config).ok_or_else(|| Error::Address {
+        address: config.database.address.clone(),
+    })?;
+    let (database, places) = (&config.database, DataDirectory::of(config));
+    let kept = match database.manager {
+        Some(manager) => Kept {
+            manager,
+            unit: database.unit.clone().unwrap_or_default(),
+            pm2_home: database.pm2_home.clone(),
+        },
+        None => Kept::find(database, port, &places)?,
+    };
+    let install = database.install();
+    let ledger = &places.ledger;
+    Ok(match kept.manager {
+        Manager::Own => {
+            let commands = supervisor_commands::of(config_path).map_err(Error::Io)?;
+            Arc::new(Own::new(supervisor_settings(config)?, port, commands))
+        }
+        Manager::Systemd => Arc::new(Outside::new(Systemd::new(&kept.unit), install, ledger)),
+        Manager::Pm2 => {
+            let home = kept.pm2_home.or_else(|| home_of(database.user.as_deref()));
+            let home = home.ok_or(Error::Pm2Home)?;
+            Arc::new(Outside::new(Pm2::new(kept.unit, home), install, ledger))
+        }
+        Manager::Command => {
+            let commands = database.commands.clone();
+            let (start, status) = commands.map(|it| (it.start, it.status)).unwrap_or_default();
+            let command = Command {
+                start,
+                status,
+                install: install.clone(),
+                port,
+            };
+            Arc::new(Outside::new(command, install, ledger))
+        }
+    })
+}
+
+/// Who was found to keep the database, and is remembered for a time at which it is down.
+#[derive(Debug, Clone, serde::Serialize, serde::Deserialize)]
+struct Kept {
+    manager: Manager,
+    unit: String,
+    pm2_home: Option<PathBuf>,
+}
+
+/// Returns the command that shows the database's log, if an external process manager keeps it.
+pub fn log_command(database: &Database) -> Option<String> {
+    let unit = database.unit.as_ref()?;
+    match database.manager? {
+        Manager::Systemd => Some(format!("journalctl -u {unit}")),
+        Manager::Pm2 => Some(format!("pm2 logs {unit}")),
+        Manager::Own | Manager::Command => None,
+    }
+}
+
+impl Kept {
+    fn find(database: &Database, port: u16, places: &DataDirectory) -> Result<Self, Error> {
+        let path = places.data_dir.join("manager.json");
+        let own = Self {
+            manager: Manager::Own,
+            unit: String::new(),
+            pm2_home: None,
+        };
+        let Some(pid) = proc::serving(&database.install(), port) else {
+            return match json_file::read(&path) {
+                // Only a parse error has this kind. The file is rewritten when the database runs.
+                Err(error) if error.source.kind() == ErrorKind::Other && !is_too_new(&error) => {
+                    Ok(own)
+                }
+                known => Ok(known.map_err(Error::Io)?.unwrap_or(own)),
+            };
+        };
+        let found = match keeper_of(pid) {
+            Keeper::Own | Keeper::Nobody => own,
+            Keeper::Systemd { unit } => Self {
+                manager: Manager::Systemd,
+                unit,
+                pm2_home: None,
+            },
+            Keeper::Pm2 { name, home } => Self {
+                manager: Manager::Pm2,
+                unit: name,
+                pm2_home: Some(home),
+            },
+            Keeper::Other { program } => return Err(Error::Keeper { program }),
+        };
+        if found.manager != Manager::Own {
+            let Self { manager, unit, .. } = &found;
+            tracing::info!(
+                ?manager,
+                unit,
+                pid,
+                "detected the database's process manager"
+            );
+        }
+        json_file::write(&path, &found).map_err(Error::Io)?;
+        Ok(found)
+    }
+}
+
+/// Where a user's PM2 lives unless its owner says otherwise.
+fn home_of(user: Option<&str>) -> Option<PathBuf> {
+    let home = match user {
+        None => std::env::var_os("HOME")?.into(),
+        Some(user) => {
+            let entry = said("getent", &["passwd", user])?;
+            PathBuf::from(entry.split(':').nth(5)?)
+        }
+    };
+    Some(home.join(".pm2"))
+}
+
+/// The database's TCP port on this host.
+pub fn port(config: &Config) -> Option<u16> {
+    let address = host_and_port(&config.database.address).ok()?;
+    address.rsplit_once(':')?.1.parse().ok()
+}
+
+/// What `run-database` runs with.
+pub fn supervisor_settings(config: &Config) -> Result<supervisor::Settings, Error> {
+    let database = &config.database;
+    let places = DataDirectory::of(config);
+    let mut environment = database.environment.clone();
+    if let Some(path) = &database.environment_file {
+        let text = std::fs::read_to_string(path).map_err(at("read", path));
+        let read = environment::parse(&text.map_err(Error::Io)?);
+        environment.extend(read.map_err(|problem| Error::Environment {
+            path: path.clone(),
+            problem,
+        })?);
+    }
+    let settings = supervisor::Settings::new(
+        places.supervisor,
+        database.install_path.clone(),
+        database.arguments.clone(),
+    );
+    Ok(supervisor::Settings {
+        backups: places.backups,
+        port: port(config),
+        environment,
+        release_link: database.release_link.clone(),
+        working_dir: database.works_in(),
+        log: database.log.clone(),
+        owner: database.user.as_deref().map(owner).transpose()?,
+        limits: ResourceLimits {
+            open_files: database.open_files,
+            ..ResourceLimits::default()
+        },
+        ..settings
+    })
+}
+
+/// Looked up as the system does, wherever it keeps its users.
+fn owner(user: &str) -> Result<Owner, Error> {
+    let numbers = |flag| {
+        let said = said("id", &[flag, "--", user])?;
+        let numbers: Result<Vec<u32>, _> = said.split_whitespace().map(str::parse).collect();
+        numbers.ok()
+    };
+    let found = || {
+        Some(Owner {
+            user: *numbers("-u")?.first()?,
+            group: *numbers("-g")?.first()?,
+            groups: numbers("-G")?,
+        })
+    };
+    found().ok_or_else(|| Error::UnknownUser {
+        user: user.to_owned(),
+    })
+}
+
+/// What a program of the system printed, if it ended well.
+fn said(program: &str, arguments: &[&str]) -> Option<String> {
+    let output = std::process::Command::new(program).args(arguments).output();
+    let output = output.ok().filter(|output| output.status.success())?;
+    Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+}
+
+/// All that a daemon with this configuration would end with, or fail with in a roll. Blocking.
+pub fn problems(config: &Config) -> Vec<String> {
+    let adapter = adapter(config).map(drop);
+    let settings = supervisor_settings(config).map(drop);
+    let failed = [adapter, settings].into_iter().filter_map(Result::err);
+    let origins = Client::new(Origins::default(), &config.origins, Duration::ZERO).err();
+    let failed = failed.map(|error| error.to_string());
+    failed
+        .chain(origins.map(|error| error.to_string()))
+        .chain(Keyring::problem(&config.origins))
+        .collect()
+}
+
+/// `http://host:port/` as `host:port`.
+pub fn host_and_port(address: &str) -> Result<&str, Error> {
+    let rest = address.split_once("://").map_or(address, |(_, rest)| rest);
+    let authority = rest.split('/').next().unwrap_or(rest);
+    match authority.contains(':') {
+        true => Ok(authority),
+        false => Err(Error::Address {
+            address: address.to_owned(),
+        }),
+    }
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Adapter(error) => write!(f, "database: {error}"),
+            Self::Io(error) => write!(f, "{error}: {}", error.source),
+            Self::Address { address } => {
+                write!(f, "database.address: expected `http://host:port`, found `{address}`")
+            }
+            Self::UnknownUser { user } => {
+                write!(f, "database.user: user `{user}` does not exist on this host")
+            }
+            Self::Environment { path, problem } => {
+                let environment::Problem { line, why } = problem;
+                write!(f, "{}, line {line}: {why}", path.display())
+            }
+            Self::Pm2Home => f.write_str(
+                "database.pm2_home: failed to detect PM2's home directory; set this key to the value of `PM2_HOME`",
+            ),
+            Self::Keeper { program } => write!(
+                f,
+                "the database is managed by `{program}`; set database.manager = \"command\", and set \
+                 `start` and `status` under [database.commands]"
+            ),
+        }
+    }
+}
+
+impl std::error::Error for Error {}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_user_has_all_the_groups_that_the_system_knows() {
+        let root = owner("root").unwrap();
+        assert_eq!((root.user, root.group), (0, 0));
+        assert!(root.groups.contains(&0));
+        assert!(matches!(
+            owner("nobody-of-this-name"),
+            Err(Error::UnknownUser { .. })
+        ));
+    }
+
+    #[test]
+    fn an_address_names_host_and_port() {
+        assert_eq!(
+            host_and_port("http://127.0.0.1:9090/").unwrap(),
+            "127.0.0.1:9090"
+        );
+        assert!(host_and_port("http://localhost").is_err());
+    }
+}

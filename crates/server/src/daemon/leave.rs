@@ -1,0 +1,53 @@
+//! `node leave`: hands this host back. The database runs on under whatever keeps it; of this program nothing stays but the
+//! configuration, by which the host can join again.
+
+use std::collections::BTreeSet;
+use std::{fs, io};
+
+use aegis_updates_host::files::at;
+use aegis_updates_host::lock::ExecutorLock;
+use aegis_updates_host::{binary, files, marker};
+
+use super::data_directory::DataDirectory;
+use super::identity::Identity;
+use crate::config::Config;
+
+/// Removes every trace, and gives what it removed. Blocking, but for the files beside the database.
+pub async fn leave(config: &Config) -> Result<Vec<String>, String> {
+    let places = DataDirectory::of(config);
+    let named = |error: files::Error| format!("{error}: {}", error.source);
+    let known = Identity::load(&places.data_dir, &config.node.name);
+    let Some(identity) = known.map_err(|error| error.to_string())? else {
+        return Err(format!(
+            "this host is not a member of a cluster (no member identity in {})",
+            places.data_dir.display()
+        ));
+    };
+    let lock = ExecutorLock::take(&places.executor_lock());
+    let _alone = lock.map_err(|error| {
+        format!("stop the daemon on this host first; the database will keep running ({error})")
+    })?;
+    let install = config.database.install();
+    let discarded = binary::discard(&install).await;
+    discarded.map_err(|error| error.to_string())?;
+    let pruned = binary::archive::unpacked::prune(&install, &BTreeSet::new(), 0);
+    pruned.map_err(|error| error.to_string())?;
+    let replaced = install.replaced();
+    marker::release(replaced, &identity.cluster).map_err(|error| error.to_string())?;
+    for gone in [&places.data_dir, &config.node.control_socket] {
+        let removed = match gone.is_dir() {
+            true => fs::remove_dir_all(gone),
+            false => fs::remove_file(gone),
+        };
+        match removed {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                return Err(named(at("remove", gone)(error)));
+            }
+            _ => {}
+        }
+    }
+    Ok(vec![
+        places.data_dir.display().to_string(),
+        format!("the ownership marker next to {}", replaced.display()),
+    ])
+}

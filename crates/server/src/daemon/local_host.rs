@@ -1,0 +1,302 @@
+//! What this member needs of its own host: room, downloads, its keys. Also how it looks at another host's database.
+
+use std::error::Error as _;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use aegis_updates_core::base::address::without_secrets;
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::plans::origins::{Origins, archive_at};
+use aegis_updates_core::releases::repository::Repository;
+use aegis_updates_core::state_machine::commands::MoveNode;
+use aegis_updates_host::adapter::{Adapter, Peer};
+use aegis_updates_host::binary::fetch::shared::{BEHIND_ALL, Piece, piece};
+use aegis_updates_host::binary::fetch::upload::Upload;
+use aegis_updates_host::binary::{
+    Client, Error, Limits, archive, download_binary, published_digest, require_writable, room,
+};
+use aegis_updates_host::executor::{PROGRAM_ALONE, Places};
+use aegis_updates_host::protection::preview::DataPreview;
+use aegis_updates_host::readiness::{State, Switch};
+use aegis_updates_host::supervisor::log;
+use aegis_updates_host::trust::Read;
+use aegis_updates_host::trust::files::Files;
+use aegis_updates_host::{files, trust};
+use aegis_updates_raft::pki::{self, Authority};
+use futures_util::future::BoxFuture;
+use tokio::net::TcpStream;
+use tokio::sync::Mutex;
+use tokio::time::timeout;
+
+use super::host::host_and_port;
+use crate::control::member_service::{Keys, LocalHost};
+use crate::control::peers::wire::{HostCheck, HostCheckRequest};
+use crate::control::reconciler::Probe;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// An archive that takes longer to fetch goes on, and whoever asked for its program is told to ask again.
+const FETCHED_WITHIN: Duration = Duration::from_secs(5);
+/// Whoever asks again, or for the same one, finds what the first brought.
+static ONE_ARCHIVE: Mutex<()> = Mutex::const_new(());
+/// Shorter than a preview waits for this host, so that it hears the reason.
+const SIZE_TIMEOUT: Duration = Duration::from_millis(2_500);
+
+pub struct Host {
+    pub switch: Switch,
+    pub places: Places,
+    /// As configured now.
+    pub addresses: MoveNode,
+    /// Where this member's keys lie.
+    pub tls: PathBuf,
+    /// Where our own supervisor has the database write.
+    pub log: PathBuf,
+    /// The command that shows the log instead, if systemd or PM2 manages the database.
+    pub log_command: Option<String>,
+    /// What is wrong on this host. Blocking.
+    pub doctor: Arc<dyn Fn() -> Vec<String> + Send + Sync>,
+    /// `None` if the adapter cannot be built, which stops the daemon elsewhere.
+    pub data: Option<DataPreview>,
+}
+
+impl LocalHost for Host {
+    fn look(&self, ask: HostCheckRequest, origins: Vec<String>) -> BoxFuture<'_, HostCheck> {
+        Box::pin(async move {
+            let doctor = self.doctor.clone();
+            let wrong = timeout(SIZE_TIMEOUT, tokio::task::spawn_blocking(move || doctor()));
+            let install = &self.places.install;
+            let archive = archive_at(&ask.url).filter(|_| install.link().is_some());
+            let unfit = match require_writable(files::parent(install.replaced())) {
+                Ok(()) if install.link().is_some() && archive.is_none() => {
+                    Some(PROGRAM_ALONE.to_owned())
+                }
+                Ok(()) => None,
+                Err(error) => Some(match error.source() {
+                    Some(source) => format!("{error}: {source}"),
+                    None => error.to_string(),
+                }),
+            };
+            let piece = self.piece(archive.unwrap_or(ask.sha256), BEHIND_ALL).await;
+            let has_bytes = piece.and_then(|piece| piece.size);
+            let artifact = match (&unfit, has_bytes) {
+                (None, None) => Some(self.size(&ask.url, origins).await),
+                _ => None,
+            };
+            HostCheck {
+                disk_free_bytes: room(&self.places.artifacts).ok().map(|room| room.bytes),
+                unfit,
+                artifact,
+                has_bytes,
+                wrong: wrong.await.ok().and_then(Result::ok).unwrap_or_default(),
+            }
+        })
+    }
+
+    fn data_cautions(&self) -> BoxFuture<'_, Vec<String>> {
+        Box::pin(async move {
+            match &self.data {
+                Some(data) => data.cautions().await,
+                None => Vec::new(),
+            }
+        })
+    }
+
+    fn published_digest(
+        &self,
+        url: String,
+        origins: Vec<String>,
+    ) -> BoxFuture<'_, Result<Digest, String>> {
+        Box::pin(async move {
+            let client = self.client(origins)?;
+            let published = published_digest(&client, &url).await;
+            published.map_err(|error| error.to_string())
+        })
+    }
+
+    fn program_in(
+        &self,
+        url: String,
+        archive: Digest,
+        origins: Vec<String>,
+    ) -> BoxFuture<'_, Result<Option<Digest>, String>> {
+        Box::pin(async move {
+            let client = self.client(origins)?;
+            let artifacts = self.places.artifacts.clone();
+            let installed = self.places.install.program().to_owned();
+            // Goes on when nobody waits for it any more, so that who asks again finds more.
+            let fetching = tokio::spawn(async move {
+                let _one = ONE_ARCHIVE.lock().await;
+                let limits = Limits::default();
+                let there = download_binary(&client, &url, &artifacts, &archive, &limits).await?;
+                archive::program(there.path, archive, installed).await
+            });
+            match timeout(FETCHED_WITHIN, fetching).await {
+                Ok(Ok(Ok(program))) => Ok(Some(program)),
+                Ok(Ok(Err(Error::Busy { .. }))) | Err(_) => Ok(None),
+                Ok(Ok(Err(error))) => Err(error.to_string()),
+                Ok(Err(panicked)) => Err(panicked.to_string()),
+            }
+        })
+    }
+
+    fn keep_artifact(
+        &self,
+        sha256: Digest,
+        upload: Upload,
+    ) -> BoxFuture<'_, Result<Digest, String>> {
+        Box::pin(async move {
+            if !self.shares() {
+                upload.pass_over().await;
+                return Err(
+                    "this host does not share releases with its peers (origins.shares is false); upload to another host"
+                        .to_owned(),
+                );
+            }
+            let kept = upload.keep(&self.places.artifacts, &sha256).await;
+            let kept = kept.map_err(|error| error.to_string())?;
+            let installed = self.places.install.program().to_owned();
+            let program = archive::program(kept, sha256, installed).await;
+            program.map_err(|error| error.to_string())
+        })
+    }
+
+    fn read_repository(
+        &self,
+        repository: Repository,
+        origins: Option<Vec<String>>,
+        wall_ms: u64,
+    ) -> BoxFuture<'_, Result<Read, trust::Error>> {
+        Box::pin(async move {
+            let files = match origins {
+                Some(origins) => Files::from(self.client(origins).map_err(trust::Error::Unread)?),
+                None => Files::Kept(repository.metadata.files.clone().into()),
+            };
+            let keyring = &self.places.keyring;
+            keyring.newest(&repository, files, wall_ms).await
+        })
+    }
+
+    fn piece(&self, sha256: Digest, offset: u64) -> BoxFuture<'_, Option<Piece>> {
+        let places = [&*self.places.artifacts, &*self.places.backups];
+        Box::pin(async move {
+            match self.shares() {
+                true => piece(places, sha256, offset).await,
+                false => None,
+            }
+        })
+    }
+
+    fn database_log(&self, lines: usize) -> BoxFuture<'_, Result<Vec<String>, String>> {
+        let (path, command) = (self.log.clone(), self.log_command.clone());
+        Box::pin(files::off_runtime(move || {
+            if let Some(command) = command {
+                return Err(format!(
+                    "its process manager keeps the log; run `{command}` on that host"
+                ));
+            }
+            log::tail(&path, lines).map_err(|error| format!("{}: {error}", path.display()))
+        }))
+    }
+
+    fn database_ready(&self) -> bool {
+        self.switch.now().state == State::Ready
+    }
+
+    fn addresses(&self) -> Option<MoveNode> {
+        Some(self.addresses.clone())
+    }
+
+    fn keep(&self, keys: &Keys) -> Result<(), pki::Error> {
+        Authority::save(&keys.authorities, &self.tls)?;
+        keys.credentials.save(&self.tls)
+    }
+}
+
+impl Host {
+    fn shares(&self) -> bool {
+        self.places.reach.shares.unwrap_or(true)
+    }
+
+    fn client(&self, origins: Vec<String>) -> Result<Client, String> {
+        let origins = Origins::parse(origins).map_err(|error| error.to_string())?;
+        let client = Client::new(origins, &self.places.reach, CONNECT_TIMEOUT);
+        client.map_err(|error| error.to_string())
+    }
+
+    async fn size(&self, url: &str, origins: Vec<String>) -> Result<Option<u64>, String> {
+        let client = self.client(origins)?;
+        match timeout(SIZE_TIMEOUT, client.size(url)).await {
+            Ok(size) => size.map_err(|error| error.to_string()),
+            Err(_) => Err(format!(
+                "{} did not respond within {SIZE_TIMEOUT:?}; the download itself has a longer timeout",
+                without_secrets(url)
+            )),
+        }
+    }
+}
+
+/// A database that cannot be asked about its health from afar serves when it accepts a connection.
+pub fn probe(adapter: Arc<Adapter>) -> Probe {
+    Arc::new(move |address| {
+        let adapter = adapter.clone();
+        Box::pin(async move {
+            let Ok(address) = host_and_port(&address) else {
+                return false;
+            };
+            let peer = Peer {
+                name: String::new(),
+                address: address.to_owned(),
+            };
+            match adapter.health_of(&peer).await {
+                Some(sample) => sample.healthy,
+                None => TcpStream::connect(address).await.is_ok(),
+            }
+        })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use aegis_updates_host::binary::Reach;
+    use aegis_updates_host::trust::Keyring;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_host_that_shares_nothing_gives_no_piece_of_what_it_has() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().to_owned();
+        let digest = Digest::of(b"program");
+        std::fs::write(path.join(digest.to_string()), b"program").unwrap();
+        for (shares, gives) in [(None, true), (Some(true), true), (Some(false), false)] {
+            let reach = Reach {
+                shares,
+                ..Reach::default()
+            };
+            let host = Host {
+                doctor: Arc::new(Vec::new),
+                data: None,
+                switch: Switch::new(State::Ready, ""),
+                places: Places {
+                    install: path.join("server").into(),
+                    artifacts: path.clone(),
+                    backups: path.clone(),
+                    data: None,
+                    port: 1,
+                    keyring: Keyring::new(path.clone(), &reach),
+                    reach,
+                },
+                addresses: MoveNode {
+                    node: "n1".parse().unwrap(),
+                    address: String::new(),
+                    api: String::new(),
+                    peer: String::new(),
+                },
+                tls: path.clone(),
+                log: path.clone(),
+                log_command: None,
+            };
+            assert_eq!(host.piece(digest, 0).await.is_some(), gives);
+        }
+    }
+}

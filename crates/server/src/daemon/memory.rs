@@ -1,0 +1,72 @@
+//! Nearly all the memory of an idle daemon is its own program, and a part of that only the start needed.
+
+use std::ptr::with_exposed_provenance_mut;
+use std::time::Duration;
+use std::{fs, io};
+
+use rustix::mm::{Advice, madvise};
+use tokio::time::sleep;
+
+/// By then a daemon has joined its group and found its database.
+const START: Duration = Duration::from_secs(15);
+
+pub async fn settle() {
+    sleep(START).await;
+    if let Err(error) = forget_start() {
+        tracing::debug!(%error, "failed to release memory used during startup");
+    }
+}
+
+/// Gives back what the kernel mapped of the program and its libraries. What runs is mapped again at its next use, from
+/// the page cache.
+fn forget_start() -> io::Result<()> {
+    let maps = fs::read_to_string("/proc/self/maps")?;
+    for (start, length) in maps.lines().filter_map(code) {
+        // SAFETY: nobody writes to these pages, so what comes back is what was there.
+        #[expect(unsafe_code, reason = "no safe function says it")]
+        unsafe {
+            madvise(
+                with_exposed_provenance_mut(start),
+                length,
+                Advice::LinuxDontNeed,
+            )?;
+        }
+    }
+    Ok(())
+}
+
+/// Where a line of `/proc/PID/maps` has a file's code: read, run and never written.
+fn code(line: &str) -> Option<(usize, usize)> {
+    let mut fields = line.split_whitespace();
+    let (range, rights) = (fields.next()?, fields.next()?);
+    let inode = fields.nth(2)?;
+    let (start, end) = range.split_once('-')?;
+    let start = usize::from_str_radix(start, 16).ok()?;
+    let end = usize::from_str_radix(end, 16).ok()?;
+    (rights == "r-xp" && inode != "0").then_some((start, end - start))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_code_of_files_is_given_back_and_it_runs_on() {
+        let line = |rights: &str, inode: u64| {
+            format!(
+                "55a66cac5000-55a66cac7000 {rights} 00565000 fe:00 {inode}   /usr/bin/x (deleted)"
+            )
+        };
+        assert_eq!(code(&line("r-xp", 7)), Some((0x55a6_6cac_5000, 0x2000)));
+        for kept in [
+            line("r--p", 7),
+            line("rw-p", 7),
+            line("r-xp", 0),
+            String::new(),
+        ] {
+            assert_eq!(code(&kept), None, "{kept}");
+        }
+        // This very code is given back too, and goes on.
+        forget_start().unwrap();
+    }
+}

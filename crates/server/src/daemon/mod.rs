@@ -1,0 +1,30 @@
+//! The daemon: it wires the floors together. Each floor's own work is done there, not here.
+
+pub mod adopt;
+mod chance;
+mod consensus;
+mod data_directory;
+pub mod data_helper;
+pub mod doctor;
+mod error;
+mod faces;
+pub mod form;
+mod former;
+pub mod host;
+mod identity;
+pub mod leave;
+mod local_host;
+mod memory;
+pub mod recover;
+mod sd_notify;
+pub mod serve;
+mod stored_format;
+mod supervisor_commands;
+mod worker;
+
+pub use self::data_directory::DataDirectory;
+pub use self::error::{EXIT_CONFIGURATION, EXIT_STORAGE, Error};
+pub use self::form::{Error as FormError, Formed, init, join};
+pub use self::host::{Error as HostError, supervisor_settings};
+pub use self::identity::Identity;
+pub use self::serve::{Options, serve};

@@ -1,0 +1,63 @@
+//! Checks, migrates and records the stored format of a data directory.
+
+use aegis_updates_core::base::version::Cluster;
+use aegis_updates_host::files::at;
+use aegis_updates_host::{files, json_file, marker};
+use aegis_updates_raft::store;
+
+use super::data_directory::DataDirectory;
+use super::identity::Identity;
+use crate::config::Config;
+use crate::control::replica::Replica;
+use crate::migration::{self, Error, HostPaths};
+
+/// Rejects a data directory that a newer release wrote, and migrates one in stored format 1. Every
+/// command calls this before it opens the ledger or the store. Blocking.
+pub fn prepare(config: &Config) -> Result<(), Error> {
+    let places = DataDirectory::of(config);
+    for directory in [
+        &places.data_dir,
+        &places.ledger,
+        &places.supervisor,
+        &places.data_checks(),
+    ] {
+        json_file::check_directory(directory)?;
+    }
+    if !migration::is_needed(&places.data_dir) {
+        return Ok(());
+    }
+    // The caller reports an unreadable or foreign identity, and nothing may change before that.
+    let Ok(identity) = Identity::load(&places.data_dir, &config.node.name) else {
+        return Ok(());
+    };
+    places.create()?;
+    let paths = HostPaths {
+        data_dir: &places.data_dir,
+        raft: &places.raft,
+        ledger: &places.ledger,
+        tls: &places.tls,
+        supervisor: &places.supervisor,
+        executor_lock: &places.executor_lock(),
+    };
+    migration::run(&paths, identity.map(|identity| identity.store()))
+}
+
+/// Waits for cluster version 2, then writes the format numbers that older daemons reject. Before
+/// that, an operator must be able to return to the previous release.
+pub async fn record_when_finalized(config: Config, replica: Replica) {
+    let mut applied = replica.published().watch_index();
+    while replica.state().head.version < Cluster::SECOND {
+        if applied.changed().await.is_err() {
+            return;
+        }
+    }
+    let recorded = files::off_runtime(move || {
+        let raft = DataDirectory::of(&config).raft;
+        store::raise_format(&raft).map_err(at("record the stored format in", &raft))?;
+        marker::add_format(config.database.install().replaced())
+    });
+    // Both files stay readable without the number, and the next start tries again.
+    if let Err(error) = recorded.await {
+        tracing::warn!(%error, source = %error.source, "failed to record the stored format; will retry at the next start");
+    }
+}

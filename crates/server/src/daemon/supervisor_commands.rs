@@ -1,0 +1,71 @@
+//! How a supervisor is started so that it outlives this daemon, whatever ends that: a service manager that ends all
+//! processes of its group, PM2 that ends all below the daemon's, the kernel that is out of memory.
+
+use std::ffi::OsString;
+use std::path::Path;
+
+use aegis_updates_host::files;
+use aegis_updates_host::files::at;
+use aegis_updates_host::process::proc;
+
+/// The ways, the best first.
+pub fn of(config_path: &Path) -> Result<Vec<Vec<OsString>>, files::Error> {
+    let program =
+        std::env::current_exe().map_err(at("find this program in", Path::new("/proc/self/exe")))?;
+    let run: [OsString; 4] = [
+        program.into(),
+        "run-database".into(),
+        "--config".into(),
+        config_path.into(),
+    ];
+    let mut detached = run.to_vec();
+    detached.push("--detach".into());
+    let unit = transient_unit().map(|words| in_a_unit(words, &run));
+    Ok(unit.into_iter().chain([detached]).collect())
+}
+
+/// This daemon is a service of systemd, and may make another.
+fn is_unit() -> bool {
+    let group = proc::control_group(std::process::id()).unwrap_or_default();
+    let service = group
+        .rsplit('/')
+        .next()
+        .is_some_and(|unit| unit.ends_with(".service"));
+    let booted = Path::new("/run/systemd/system").is_dir();
+    service && booted && rustix::process::geteuid().is_root()
+}
+
+/// Returns the `systemd-run` command that escapes the daemon's sandbox, if the daemon is a service.
+/// It creates a unit, because a scope would inherit the sandbox.
+pub fn transient_unit() -> Option<Vec<OsString>> {
+    if !is_unit() {
+        return None;
+    }
+    let mut words = ["systemd-run", "--quiet", "--collect"]
+        .map(OsString::from)
+        .to_vec();
+    // Only names are passed, so that no value appears in the process list.
+    let variables = std::env::vars_os().map(|(name, _)| name);
+    let ours = variables.filter(|name| name.to_string_lossy().starts_with("AEGIS_UPDATES_"));
+    words.extend(ours.map(|name| {
+        let mut word = OsString::from("--setenv=");
+        word.push(name);
+        word
+    }));
+    Some(words)
+}
+
+/// Stopping this unit stops the supervisor and leaves the database running.
+fn in_a_unit(mut words: Vec<OsString>, run: &[OsString]) -> Vec<OsString> {
+    let pid = std::process::id();
+    let started = proc::start_ticks(pid).unwrap_or_default();
+    words.push(format!("--unit=aegis-updates-database-{pid}-{started}").into());
+    let properties = [
+        "KillMode=process",
+        "TasksMax=infinity",
+        "LimitNOFILE=infinity",
+    ];
+    words.extend(properties.map(|property| format!("--property={property}").into()));
+    words.extend_from_slice(run);
+    words
+}

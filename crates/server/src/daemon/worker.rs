@@ -1,0 +1,92 @@
+//! The host's work: the executor's lock, the supervisor, and the driver that acts.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use aegis_updates_core::host_machine::{Host, Ledger};
+use aegis_updates_host::adapter::Adapter;
+use aegis_updates_host::boot::Boot;
+use aegis_updates_host::driver::Driver;
+use aegis_updates_host::executor::{Executor, Local};
+use aegis_updates_host::files::off_runtime;
+use aegis_updates_host::ledger_file::LedgerFile;
+use aegis_updates_host::link::Link;
+use aegis_updates_host::lock::ExecutorLock;
+use aegis_updates_host::process;
+use aegis_updates_host::readiness::Switch;
+use tokio::sync::watch;
+
+use super::data_directory::DataDirectory;
+use super::error::Error;
+use super::serve::executor_places;
+use super::{data_helper, host};
+use crate::config::Config;
+use crate::config::load::load;
+
+/// An older action gets this long to end by itself before its process group is ended.
+const LOCK_PATIENCE: Duration = Duration::from_secs(10);
+
+pub struct Worker<'a> {
+    pub config: &'a Config,
+    pub config_path: &'a Path,
+    pub places: &'a DataDirectory,
+    pub adapter: Arc<Adapter>,
+    pub link: Arc<dyn Link>,
+    pub switch: Switch,
+    pub ledger: LedgerFile,
+    pub host: Ledger,
+}
+
+impl Worker<'_> {
+    /// Works until `stop` changes or the ledger cannot be written.
+    pub async fn run(self, stop: watch::Receiver<bool>) -> Result<(), Error> {
+        let path = self.places.executor_lock();
+        let lock = ExecutorLock::take_or_end(&path, LOCK_PATIENCE)
+            .await
+            .map_err(Error::Lock)?;
+        let (config, path) = (self.config.clone(), self.config_path.to_owned());
+        let process = off_runtime(move || host::process(&config, &path));
+        let process = process.await.map_err(Error::Host)?;
+        match process.tend().await {
+            Ok(_) => {}
+            Err(error @ process::Error::ForeignDatabase { .. }) => {
+                return Err(Error::Process(error));
+            }
+            // The driver goes on trying; the cluster hears of a database that is down.
+            Err(error) => {
+                tracing::error!(%error, "the database's process manager is unavailable; retrying")
+            }
+        }
+        let places = executor_places(self.config, self.places);
+        let link = self.link.clone();
+        let (adapter, manager) = (self.adapter.clone(), process.clone());
+        let protector = data_helper::protector(
+            self.config,
+            self.config_path,
+            adapter,
+            manager,
+            link.clone(),
+        );
+        let effects = Executor::new(self.ledger, self.adapter, process, link, places, lock);
+        let path = self.config_path.to_owned();
+        let read = move || {
+            let config = load(&path, std::env::vars()).map_err(|error| {
+                // The lines below the first quote the file, with whatever secret stands there.
+                let first = error.to_string().lines().next().map(str::to_owned);
+                first.unwrap_or_default()
+            })?;
+            Ok((config.checks, config.hooks))
+        };
+        let local = Local::new(self.config.node.name.to_string(), Arc::new(read));
+        let effects = effects.heeding(local).protected_by(protector);
+        let driver = Driver {
+            host: Host::new(self.host),
+            effects: Arc::new(effects),
+            link: self.link,
+            switch: self.switch,
+            boot: Boot::read().map_err(Error::Clock)?,
+        };
+        driver.run(stop).await.map_err(Error::Files)
+    }
+}

@@ -1,0 +1,73 @@
+//! What all handlers share: the core, the limits, and how long they wait.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use aegis_updates_core::access::principal::Principal;
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+
+use super::error::Problem;
+use super::kind::Kind;
+use super::middleware::limiter::Limiter;
+use super::middleware::names::Names;
+use super::routes::session::Sessions;
+use super::shared::Shared;
+use crate::control::cache::Cache;
+use crate::control::service::Service;
+
+/// Plans and tokens are far smaller; artifacts do not come this way.
+pub const BODY_MAX: usize = 1 << 20;
+/// A client that needs longer for a small body holds a connection for nothing.
+pub const BODY_TIME_MAX: Duration = Duration::from_secs(10);
+/// Each holds a connection and reads the journal on every change.
+pub const WATCHERS_MAX: usize = 256;
+/// Longest `?wait`: a plan's own deadlines are half an hour each.
+pub const WAIT_MAX: Duration = Duration::from_secs(6 * 3_600);
+
+pub struct Api {
+    pub core: Arc<dyn Service>,
+    pub cache: Cache,
+    pub watchers: Arc<Semaphore>,
+    pub(super) shared: Shared,
+    pub(super) names: Names,
+    pub(super) sessions: Sessions,
+    limiter: Mutex<Limiter>,
+    since: Instant,
+}
+
+impl Api {
+    pub fn new(core: Arc<dyn Service>, names: Names) -> Arc<Self> {
+        Self::of(core, names, Limiter::default())
+    }
+
+    #[cfg(any(test, feature = "testing"))]
+    pub fn with_limiter(core: Arc<dyn Service>, limiter: Limiter) -> Arc<Self> {
+        Self::of(core, Names::Listed(Vec::new()), limiter)
+    }
+
+    fn of(core: Arc<dyn Service>, names: Names, limiter: Limiter) -> Arc<Self> {
+        Arc::new(Self {
+            core,
+            cache: Cache::default(),
+            watchers: Arc::new(Semaphore::new(WATCHERS_MAX)),
+            shared: Shared::default(),
+            names,
+            sessions: Sessions::default(),
+            limiter: Mutex::new(limiter),
+            since: Instant::now(),
+        })
+    }
+
+    /// Counts one request of `who`; `None` is everybody who is nobody.
+    pub fn admit(&self, who: Option<&Principal>) -> Result<(), Problem> {
+        let name = who.map_or_else(|| "nobody".to_owned(), Principal::to_string);
+        let now_ms = u64::try_from(self.since.elapsed().as_millis()).unwrap_or(u64::MAX);
+        let mut limiter = self.limiter.lock().unwrap_or_else(PoisonError::into_inner);
+        limiter.take(&name, now_ms).map_err(|wait_ms| {
+            Kind::RateLimited
+                .problem("rate limit exceeded for this caller")
+                .retry_after(wait_ms.div_ceil(1_000).max(1))
+        })
+    }
+}

@@ -1,0 +1,308 @@
+//! One admitted request as a handler sees it, and the readings of its parts. What cannot be read is the
+//! client's mistake and never reaches the core.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
+use std::str::FromStr;
+use std::sync::Arc;
+
+use aegis_updates_api::member::{Consistency, Reading};
+use aegis_updates_api::nodes::Hosts;
+use aegis_updates_core::access::principal::Principal;
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::duration::{MalformedDuration, Millis};
+use aegis_updates_core::base::ids::{NodeName, PlanId};
+use aegis_updates_core::base::limits::{NODES_MAX, REASON_LENGTH_MAX, REQUEST_KEY_LENGTH_MAX};
+use aegis_updates_core::state_machine::commands::Command;
+use aegis_updates_core::state_machine::refusal::Refusal;
+use aegis_updates_core::state_machine::state::Reply;
+use aegis_updates_core::state_machine::submission::RequestKey;
+use axum::body::Body;
+use axum::http::{HeaderMap, HeaderValue, Method, Response, StatusCode, Uri, header};
+use clap::ValueEnum as _;
+use serde::Serialize;
+use tokio::time::{Instant, timeout_at};
+
+use super::api::Api;
+use super::error::Problem;
+use super::kind::Kind;
+use super::route::{JSON, Route};
+use crate::control::service;
+
+pub type Answer = Result<Response<Body>, Problem>;
+
+pub struct Call {
+    pub api: Arc<Api>,
+    pub arrived: Instant,
+    pub principal: Principal,
+    pub method: Method,
+    pub uri: Uri,
+    pub params: BTreeMap<String, String>,
+    pub headers: HeaderMap,
+    pub query: Query,
+    /// Of a write: why it is made.
+    pub reason: Option<String>,
+    /// Of a write whose body was read: makes repeating it safe.
+    pub request: Option<RequestKey>,
+}
+
+/// The parameters after the question mark, each known and given once.
+pub struct Query(BTreeMap<String, String>);
+
+pub fn json(status: StatusCode, body: &impl Serialize) -> Response<Body> {
+    // What is answered is plain data with text keys, which JSON always holds.
+    let body = serde_json::to_vec(body).unwrap_or_default();
+    let mut response = Response::new(Body::from(body));
+    *response.status_mut() = status;
+    let kind = HeaderValue::from_static(JSON);
+    response.headers_mut().insert(header::CONTENT_TYPE, kind);
+    response
+}
+
+impl Call {
+    pub fn plan(&self) -> Result<PlanId, Problem> {
+        plan_id(self.param("id"))
+    }
+
+    pub fn node(&self) -> Result<NodeName, Problem> {
+        node_name(self.param("node"))
+    }
+
+    pub fn param(&self, name: &str) -> &str {
+        self.params.get(name).map_or("", String::as_str)
+    }
+
+    pub async fn read(&self) -> Result<Reading, Problem> {
+        Ok(self.api.core.read(self.query.consistency()?).await?)
+    }
+
+    /// `None` once this request has waited as long as one may without a quorum. For whatever comes after a
+    /// first read or write, which had all that time to itself.
+    pub async fn in_time<T>(&self, rest: impl Future<Output = T>) -> Option<T> {
+        let end = self.arrived + self.api.core.answer_within();
+        timeout_at(end, rest).await.ok()
+    }
+
+    /// A state that includes what this request wrote, and true; or this member's own, when no quorum
+    /// confirms one in time. What was committed stays so either way.
+    pub async fn read_back(&self) -> Result<(Reading, bool), Problem> {
+        let core = &self.api.core;
+        match self.in_time(core.read(Consistency::Linearizable)).await {
+            Some(Ok(reading)) => Ok((reading, true)),
+            Some(Err(_)) | None => Ok((core.read(Consistency::Local).await?, false)),
+        }
+    }
+
+    /// What the leader heard of every host, as far as it says so in time.
+    pub async fn hosts(&self) -> Hosts {
+        self.in_time(self.api.core.hosts())
+            .await
+            .unwrap_or_default()
+    }
+
+    pub async fn submit(&self, command: impl Into<Command>) -> Result<Reply, Problem> {
+        self.submit_keyed(command.into(), self.request.clone())
+            .await
+    }
+
+    /// Before what the request is about: its key is for that.
+    pub async fn submit_beside(&self, command: impl Into<Command>) -> Result<Reply, Problem> {
+        self.submit_keyed(command.into(), None).await
+    }
+
+    async fn submit_keyed(
+        &self,
+        command: Command,
+        request: Option<RequestKey>,
+    ) -> Result<Reply, Problem> {
+        let call = service::Call {
+            actor: self.principal.clone(),
+            reason: self.reason.clone(),
+            request,
+            command,
+        };
+        Ok(self.api.core.submit(call).await?)
+    }
+
+    /// Takes the client's key for a write with this body.
+    pub fn key_over(&mut self, body: &[u8]) -> Result<(), Problem> {
+        let given = self.headers.get("idempotency-key");
+        let Some(given) = given.filter(|_| self.method != Method::GET) else {
+            return Ok(());
+        };
+        let usable = |key: &&str| {
+            (1..=REQUEST_KEY_LENGTH_MAX).contains(&key.len())
+                && key.bytes().all(|byte| byte.is_ascii_graphic())
+        };
+        let key = given.to_str().ok().filter(usable).ok_or_else(|| {
+            Kind::MalformedIdempotencyKey.problem("invalid Idempotency-Key header")
+        })?;
+        let query = self.uri.query().unwrap_or_default();
+        let mut request = format!("{} {}?{query}\n", self.method, self.uri.path()).into_bytes();
+        request.extend_from_slice(body);
+        self.request = Some(RequestKey {
+            key: key.to_owned(),
+            body: Digest::of(&request),
+        });
+        Ok(())
+    }
+
+    /// The revision of `If-Match`, if one is given.
+    pub fn if_match(&self) -> Result<Option<u64>, Problem> {
+        let Some(given) = self.headers.get(header::IF_MATCH) else {
+            return Ok(None);
+        };
+        let text = given.to_str().unwrap_or_default().trim_matches('"');
+        let refused =
+            |_| Kind::MalformedRevision.problem("the If-Match header is not a valid plan revision");
+        text.parse().map(Some).map_err(refused)
+    }
+}
+
+/// The header `X-Reason`, UTF-8.
+pub fn reason(headers: &HeaderMap) -> Result<Option<String>, Problem> {
+    let Some(given) = headers.get("x-reason") else {
+        return Ok(None);
+    };
+    let refused = |_| Kind::MalformedReason.problem("the X-Reason header is not valid UTF-8");
+    let text = std::str::from_utf8(given.as_bytes()).map_err(refused)?;
+    // Not left to the log alone: a repeated request is answered without another look at its reason.
+    if text.chars().count() > REASON_LENGTH_MAX {
+        let limit = REASON_LENGTH_MAX;
+        return Err(Refusal::ReasonTooLong { limit }.into());
+    }
+    Ok(Some(text.to_owned()))
+}
+
+impl Query {
+    /// Refuses parameters that the route does not know.
+    pub fn of(text: &str, route: &Route) -> Result<Self, Problem> {
+        let mut found = BTreeMap::new();
+        for (name, value) in url::form_urlencoded::parse(text.as_bytes()) {
+            if !route.query.iter().any(|(known, _)| *known == name) {
+                let known: Vec<_> = route.query.iter().map(|(known, _)| *known).collect();
+                let may = match known.is_empty() {
+                    true => "remove it; this route accepts no query parameters".to_owned(),
+                    false => format!("this route accepts: {}", known.join(", ")),
+                };
+                let what = format!("unknown query parameter `{name}`");
+                return Err(Kind::UnknownParameter.problem(what).help(may));
+            }
+            if found.insert(name.to_string(), value.into_owned()).is_some() {
+                let what = format!("duplicate query parameter `{name}`");
+                return Err(Kind::DuplicateParameter.problem(what));
+            }
+        }
+        Ok(Self(found))
+    }
+
+    pub fn text(&self, name: &str) -> Option<&str> {
+        self.0.get(name).map(String::as_str)
+    }
+
+    pub fn parsed<T: FromStr<Err: Display>>(
+        &self,
+        name: &str,
+        kind: Kind,
+    ) -> Result<Option<T>, Problem> {
+        let Some(text) = self.text(name) else {
+            return Ok(None);
+        };
+        text.parse()
+            .map(Some)
+            .map_err(|error| kind.problem(format!("invalid query parameter `{name}`: {error}")))
+    }
+
+    pub fn consistency(&self) -> Result<Consistency, Problem> {
+        let Some(text) = self.text("consistency") else {
+            return Ok(Consistency::Linearizable);
+        };
+        Consistency::from_str(text, false).map_err(|_| {
+            Kind::MalformedParameter
+                .problem(format!("unknown consistency level `{}`", clipped(text)))
+                .help("use `linearizable` or `local`")
+        })
+    }
+
+    /// Entries on a page: 100 unless asked otherwise, 1,000 at most.
+    pub fn limit(&self) -> Result<usize, Problem> {
+        let asked: Option<usize> = self.parsed("limit", Kind::MalformedParameter)?;
+        match asked.unwrap_or(100) {
+            limit @ 1..=1_000 => Ok(limit),
+            other => Err(Kind::MalformedParameter
+                .problem(format!("limit {other} is out of range"))
+                .help("use a limit from 1 to 1000")),
+        }
+    }
+}
+
+pub fn plan_id(text: &str) -> Result<PlanId, Problem> {
+    // Aegis's built-in updater identifies plans by UUID. None of our plans has that form.
+    let is_hex = |part: &str| part.bytes().all(|byte| byte.is_ascii_hexdigit());
+    if text.split('-').map(str::len).eq([8, 4, 4, 4, 12]) && text.split('-').all(is_hex) {
+        let mut unknown = Problem::from(
+            aegis_updates_core::state_machine::refusal::Refusal::UnknownPlan { plan: PlanId(0) },
+        );
+        unknown.body.error = format!("plan {text} not found");
+        return Err(unknown);
+    }
+    text.parse().map_err(|_| {
+        Kind::MalformedPlanId.problem(format!("`{}` is not a valid plan ID", clipped(text)))
+    })
+}
+
+pub fn node_name(text: &str) -> Result<NodeName, Problem> {
+    text.parse().map_err(|_| {
+        Kind::MalformedName.problem(format!("`{}` is not a valid name", clipped(text)))
+    })
+}
+
+/// An empty list goes on to the core, which refuses it.
+pub fn named_nodes(names: &[String]) -> Result<BTreeSet<NodeName>, Problem> {
+    if names.len() > NODES_MAX {
+        let what = format!(
+            "the request lists {} nodes, more than a cluster can have",
+            names.len()
+        );
+        return Err(Kind::TooManyNames.problem(what));
+    }
+    let mut set = BTreeSet::new();
+    for text in names {
+        let name = node_name(text)?;
+        if !set.insert(name) {
+            return Err(
+                Kind::DuplicateNodes.problem(format!("node {text} is listed more than once"))
+            );
+        }
+    }
+    Ok(set)
+}
+
+pub fn duration(text: &str) -> Result<Millis, Problem> {
+    let refused = |error: MalformedDuration| Kind::MalformedDuration.problem(error.to_string());
+    text.parse().map_err(refused)
+}
+
+/// Some time, and not more than that.
+pub fn within(time: Millis, longest: Millis) -> Result<Millis, Problem> {
+    if time.0 > 0 && time <= longest {
+        return Ok(time);
+    }
+    let problem = Kind::MalformedDuration.problem(format!(
+        "duration {time} is out of range: it must be greater than 0 and at most {longest}"
+    ));
+    Err(problem.help(format!("use a duration of up to {longest}")))
+}
+
+pub fn malformed_body(error: &serde_json::Error) -> Problem {
+    let text = error.to_string();
+    if text.starts_with("unknown field") {
+        return Kind::UnknownField.problem(text);
+    }
+    Kind::MalformedBody.problem(format!("invalid request body: {text}"))
+}
+
+/// What a client sent, short enough to be sent back.
+pub fn clipped(text: &str) -> String {
+    text.chars().take(80).collect()
+}

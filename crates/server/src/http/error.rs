@@ -1,0 +1,166 @@
+//! How an answer that is no success is made: with which status, and what unavailability looks like in it.
+
+use aegis_updates_api::problem;
+use aegis_updates_core::state_machine::refusal::Refusal;
+use axum::body::Body;
+use axum::http::{HeaderValue, Response, StatusCode, header};
+use serde_json::{Value, json};
+
+use super::kind::Kind;
+use super::{call, refused};
+use crate::control::service::{Unavailable, WriteError};
+
+/// Fields of `details` that are also sent under a deprecated name.
+const DETAIL_ALIASES: [(&str, &str); 1] = [("blocked", "red")];
+const OUTCOME_UNKNOWN: &str = "outcome_unknown";
+
+#[derive(Debug, Clone, PartialEq)]
+pub struct Problem {
+    pub status: StatusCode,
+    pub body: Box<problem::Problem>,
+    pub retry_after_s: Option<u64>,
+}
+
+impl Problem {
+    pub fn new(
+        status: StatusCode,
+        code: &str,
+        error: impl Into<String>,
+        remedy: impl Into<String>,
+    ) -> Self {
+        let body = problem::Problem {
+            success: false,
+            error: error.into(),
+            code: code.to_owned(),
+            details: json!({}),
+            remedy: remedy.into(),
+        };
+        Self {
+            status,
+            body: Box::new(body),
+            retry_after_s: None,
+        }
+    }
+
+    /// What to do, where more is known of it than the kind's own words say.
+    pub fn help(mut self, remedy: impl Into<String>) -> Self {
+        self.body.remedy = remedy.into();
+        self
+    }
+
+    pub fn retry_after(self, seconds: u64) -> Self {
+        Self {
+            retry_after_s: Some(seconds),
+            ..self
+        }
+    }
+
+    pub fn into_response(self) -> Response<Body> {
+        let mut response = call::json(self.status, &self.body);
+        let headers = response.headers_mut();
+        if let Some(seconds) = self.retry_after_s {
+            headers.insert(header::RETRY_AFTER, HeaderValue::from(seconds));
+        }
+        if self.status == StatusCode::UNAUTHORIZED {
+            let scheme = HeaderValue::from_static("Bearer");
+            headers.insert(header::WWW_AUTHENTICATE, scheme);
+        }
+        response
+    }
+}
+
+/// Lists every error code with its HTTP status, the fields of its `details` and its usual remedy.
+///
+/// The OpenAPI document and `docs/reference/error-codes.md` are built from it.
+pub fn catalog() -> Value {
+    let mut catalog = json!({});
+    let mut add = |code: &str, status: StatusCode, fields: &[&str], remedy: &str| {
+        let aliases = DETAIL_ALIASES
+            .iter()
+            .filter(|(name, _)| fields.contains(name));
+        let details: Vec<_> = fields
+            .iter()
+            .chain(aliases.map(|(_, alias)| alias))
+            .collect();
+        catalog[code] = json!({ "status": status.as_u16(), "details": details, "remedy": remedy });
+    };
+    for (code, kind, fields, remedy) in Refusal::CODES {
+        add(code, refused::status(*kind), fields, remedy);
+    }
+    let unavailable = [
+        Unavailable::QuorumLost,
+        Unavailable::NoLeader,
+        Unavailable::ShuttingDown,
+    ];
+    let problems = Kind::ALL.iter().map(|kind| kind.problem(""));
+    let problems = problems.chain(unavailable.map(Problem::from));
+    for Problem { status, body, .. } in problems.chain([WriteError::OutcomeUnknown.into()]) {
+        add(&body.code, status, &[], &body.remedy);
+    }
+    catalog
+}
+
+pub const fn unavailable_code(unavailable: Unavailable) -> &'static str {
+    match unavailable {
+        Unavailable::QuorumLost => "quorum_lost",
+        Unavailable::NoLeader => "no_leader",
+        Unavailable::ShuttingDown => "shutting_down",
+    }
+}
+
+impl From<Unavailable> for Problem {
+    fn from(unavailable: Unavailable) -> Self {
+        let remedy = match unavailable {
+            Unavailable::QuorumLost => {
+                "restore a majority of the members; until then, read this member's state with `--consistency local` (`?consistency=local` in the API)"
+            }
+            Unavailable::NoLeader => {
+                "retry in a second, after the leader election; if a majority of the members is permanently lost, stop the daemon on a surviving host and run `aegis-updates cluster recover` there"
+            }
+            Unavailable::ShuttingDown => "send the request to another member",
+        };
+        let (code, what) = (unavailable_code(unavailable), unavailable.to_string());
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, code, what, remedy).retry_after(1)
+    }
+}
+
+impl From<Refusal> for Problem {
+    fn from(refusal: Refusal) -> Self {
+        let status = refused::status(refusal.kind());
+        let remedy = refusal.remedy();
+        let mut problem = Self::new(status, refusal.code(), refusal.to_string(), remedy);
+        // Tagged from outside: one member, named as the code, with the fields inside.
+        if let Ok(Value::Object(tagged)) = serde_json::to_value(&refusal)
+            && let Some((_, fields)) = tagged.into_iter().next()
+        {
+            problem.body.details = fields;
+        }
+        for (name, alias) in DETAIL_ALIASES {
+            if let Some(value) = problem.body.details.get(name).cloned() {
+                problem.body.details[alias] = value;
+            }
+        }
+        match status {
+            StatusCode::SERVICE_UNAVAILABLE
+            | StatusCode::TOO_MANY_REQUESTS
+            | StatusCode::LOCKED => problem.retry_after(1),
+            _ => problem,
+        }
+    }
+}
+
+impl From<WriteError> for Problem {
+    fn from(error: WriteError) -> Self {
+        match error {
+            WriteError::Refused(refusal) => refusal.into(),
+            WriteError::NotWritten(unavailable) => unavailable.into(),
+            WriteError::OutcomeUnknown => Self::new(
+                StatusCode::SERVICE_UNAVAILABLE,
+                OUTCOME_UNKNOWN,
+                error.to_string(),
+                "retry with the same Idempotency-Key within 24 hours; the request takes effect at most once",
+            )
+            .retry_after(1),
+        }
+    }
+}

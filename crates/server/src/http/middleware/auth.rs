@@ -1,0 +1,99 @@
+//! Who asks: the holder of a token, or somebody with the host's control socket. Nothing is decided here
+//! about what they may do.
+
+use aegis_updates_core::access::principal::Principal;
+use aegis_updates_core::access::secret::Secret;
+use aegis_updates_core::access::token::{Permission, Token};
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::state_machine::state::State;
+use axum::http::{HeaderMap, header};
+use subtle::ConstantTimeEq as _;
+
+use crate::http::api::Api;
+use crate::http::error::Problem;
+use crate::http::kind::Kind;
+use crate::http::routes::session;
+
+/// Through which listener a request came.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Entrance {
+    Network,
+    /// Guarded by file permissions: whoever opens it acts as the host.
+    ControlSocket {
+        person: Option<String>,
+    },
+}
+
+pub fn principal(
+    api: &Api,
+    entrance: Entrance,
+    headers: &HeaderMap,
+    state: &State,
+) -> Result<Principal, Problem> {
+    let (member, own_wall_ms) = (api.core.identity().member, api.core.wall_ms());
+    let hash = match (bearer(headers)?, session::of(headers), entrance) {
+        (Some(secret), ..) => secret.hash(),
+        (None, Some(cookie), _) => {
+            let token = api.sessions.token(&cookie, own_wall_ms);
+            token.ok_or_else(|| unauthorized("the session has expired or was signed out"))?
+        }
+        (None, None, Entrance::ControlSocket { person }) => {
+            return Ok(Principal::Host { member, person });
+        }
+        (None, None, Entrance::Network) => {
+            return Err(unauthorized("the request has no token"));
+        }
+    };
+    // The log's clock stands while nothing is appended, and the host's own may have been set back.
+    let now_wall_ms = own_wall_ms.max(state.head.clock.wall_ms);
+    holder(&hash, state, now_wall_ms)
+}
+
+/// The token that a request carries.
+pub fn bearer(headers: &HeaderMap) -> Result<Option<Secret>, Problem> {
+    let Some(given) = headers.get(header::AUTHORIZATION) else {
+        return Ok(None);
+    };
+    let text = given.to_str().ok();
+    let secret = text.and_then(|text| text.strip_prefix("Bearer "));
+    let secret = secret
+        .ok_or_else(|| unauthorized("the Authorization header is not a valid bearer token"))?;
+    Ok(Some(Secret::from(secret.trim())))
+}
+
+/// For what goes on after its request was admitted: `None` once the token has ended.
+pub fn still_good(principal: &Principal, state: &State, own_wall_ms: u64) -> Option<()> {
+    let Principal::Token { id, .. } = principal else {
+        return Some(());
+    };
+    let now_wall_ms = own_wall_ms.max(state.head.clock.wall_ms);
+    let token = state.tokens.get(id)?;
+    token.is_valid_at(now_wall_ms).then_some(())
+}
+
+fn holder(hash: &Digest, state: &State, now_wall_ms: u64) -> Result<Principal, Problem> {
+    // All are compared, each in constant time: how long it takes tells nothing about any hash.
+    let found = state.tokens.values().fold(None, |found, token: &Token| {
+        let same = token.hash.as_bytes().ct_eq(hash.as_bytes());
+        if bool::from(same) { Some(token) } else { found }
+    });
+    match found {
+        Some(token) if !token.is_valid_at(now_wall_ms) => {
+            Err(unauthorized("the token has expired or was revoked"))
+        }
+        Some(Token {
+            id,
+            grants: Permission::Role(role),
+            ..
+        }) => Ok(Principal::Token {
+            id: id.clone(),
+            role: *role,
+        }),
+        // A join token opens the member listener's door and no other.
+        Some(_) | None => Err(unauthorized("the token is unknown or was rotated")),
+    }
+}
+
+fn unauthorized(why: &str) -> Problem {
+    Kind::Unauthorized.problem(why)
+}

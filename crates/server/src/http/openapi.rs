@@ -1,0 +1,286 @@
+//! The API's description of itself, made from the table of routes: whoever reads it knows every request and every
+//! answer. It names no version of the product, since anybody may read it.
+
+use std::collections::BTreeMap;
+use std::sync::OnceLock;
+
+use aegis_updates_api::PREFIX;
+use aegis_updates_api::problem::Problem;
+use aegis_updates_api::texts::{CacheKey, Holder, Version};
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::ids::{NodeName, PlanId, SnapshotId};
+use aegis_updates_core::base::limits::REASON_LENGTH_MAX;
+use aegis_updates_core::plans::gates::Gate;
+use axum::body::Body;
+use axum::http::{HeaderValue, Response, StatusCode, header};
+use utoipa::openapi::content::ContentBuilder;
+use utoipa::openapi::header::{Header, HeaderBuilder};
+use utoipa::openapi::path::{
+    HttpMethod, Operation, OperationBuilder, Parameter, ParameterBuilder, ParameterIn, PathItem,
+};
+use utoipa::openapi::request_body::{RequestBody, RequestBodyBuilder};
+use utoipa::openapi::response::ResponseBuilder;
+use utoipa::openapi::schema::{ComponentsBuilder, Object, ObjectBuilder, Type};
+use utoipa::openapi::security::{HttpAuthScheme, HttpBuilder, SecurityRequirement, SecurityScheme};
+use utoipa::openapi::{InfoBuilder, OpenApi, OpenApiBuilder, Paths, RefOr, Required, Schema};
+
+use super::error;
+use super::route::{BYTES, EVENTS, JSON, Named, Route};
+use super::router::ROUTES;
+
+pub const PATH: &str = "/openapi.json";
+const SCHEME: &str = "token";
+/// Any request: malformed, unknown token, wrong role, too slow, too large, too often, something impossible was met,
+/// no quorum.
+const ALWAYS: [u16; 8] = [400, 401, 403, 408, 413, 429, 500, 503];
+const PROBLEM: Named = Named::of::<Problem>();
+/// What stands for the parts of a path.
+const PARTS: [(&str, Named); 10] = [
+    ("id", Named::of::<PlanId>()),
+    ("node", Named::of::<NodeName>()),
+    ("gate", Named::of::<Gate>()),
+    ("token", Named::of::<NodeName>()),
+    ("release", Named::of::<Version>()),
+    ("sha256", Named::of::<Digest>()),
+    ("scope", Named::of::<NodeName>()),
+    ("snapshot", Named::of::<SnapshotId>()),
+    ("hold", Named::of::<Holder>()),
+    ("key", Named::of::<CacheKey>()),
+];
+
+type Schemas = BTreeMap<String, RefOr<Schema>>;
+
+pub async fn serve() -> Response<Body> {
+    static DOCUMENT: OnceLock<String> = OnceLock::new();
+    // Plain data with text keys, which JSON always holds.
+    let document = DOCUMENT.get_or_init(|| document().to_json().unwrap_or_default());
+    let mut response = Response::new(Body::from(document.as_str()));
+    let kind = HeaderValue::from_static(JSON);
+    response.headers_mut().insert(header::CONTENT_TYPE, kind);
+    response
+}
+
+pub fn document() -> OpenApi {
+    let schemas = schemas();
+    let mut paths = Paths::new();
+    for route in ROUTES.iter() {
+        let item = PathItem::new(method_of(route), described(route, &schemas));
+        let known = paths.paths.entry(format!("{PREFIX}{}", route.path));
+        known.or_default().merge_operations(item);
+    }
+    let scheme = HttpBuilder::new()
+        .scheme(HttpAuthScheme::Bearer)
+        .description(Some(
+            "A token secret from `aegis-updates token create --role ROLE`.",
+        ))
+        .build();
+    let components = ComponentsBuilder::new()
+        .schemas_from_iter(schemas)
+        .security_scheme(SCHEME, SecurityScheme::Http(scheme))
+        .build();
+    let info = InfoBuilder::new()
+        .title("aegis-updates")
+        .version("v1")
+        .description(Some("Rolling updates for quorum-based database clusters."))
+        .build();
+    let mut document = OpenApiBuilder::new()
+        .info(info)
+        .paths(paths)
+        .components(Some(components))
+        .build();
+    document.extensions = Some([("x-error-codes", error::catalog())].into_iter().collect());
+    document
+}
+
+/// By name, with all that they refer to. Two types of one name would hide one another.
+fn schemas() -> Schemas {
+    let mut found = Vec::new();
+    (PROBLEM.collect)(&mut found);
+    for (_, named) in PARTS {
+        (named.collect)(&mut found);
+    }
+    for route in ROUTES.iter() {
+        let query = route.query.iter().map(|(_, named)| named);
+        for named in query.chain([&route.body, &route.answer.body]) {
+            (named.collect)(&mut found);
+        }
+    }
+    let mut schemas = Schemas::new();
+    for (name, schema) in found {
+        let other = schemas.insert(name.clone(), schema.clone());
+        debug_assert!(
+            other.is_none_or(|other| other == schema),
+            "two schemas are named {name}"
+        );
+    }
+    for route in ROUTES.iter().filter(|route| route.answer.kind == JSON) {
+        let schema = schemas.get_mut(&(route.answer.body.name)());
+        if let Some(RefOr::T(Schema::Object(answer))) = schema {
+            succeed(answer);
+        }
+    }
+    schemas
+}
+
+/// As `api::Success` sends every answer.
+fn succeed(answer: &mut Object) {
+    let truth = ObjectBuilder::new().schema_type(Type::Boolean);
+    let before = answer.properties.insert("success".to_owned(), truth.into());
+    if before.is_none() {
+        answer.required.push("success".to_owned());
+    }
+}
+
+fn method_of(route: &Route) -> HttpMethod {
+    match route.method.as_str() {
+        "POST" => HttpMethod::Post,
+        "PUT" => HttpMethod::Put,
+        "PATCH" => HttpMethod::Patch,
+        "DELETE" => HttpMethod::Delete,
+        "HEAD" => HttpMethod::Head,
+        _ => HttpMethod::Get,
+    }
+}
+
+fn described(route: &Route, schemas: &Schemas) -> Operation {
+    let role = route.role;
+    let mut builder = OperationBuilder::new()
+        .summary(Some(route.summary))
+        .description(Some(format!(
+            "Requires the {role} role or a role that includes it."
+        )))
+        .operation_id(Some(operation_id(route)))
+        .request_body(body(route, schemas))
+        .security(SecurityRequirement::new::<_, [&str; 0], &str>(SCHEME, []));
+    for parameter in parameters(route) {
+        builder = builder.parameter(parameter);
+    }
+    for status in route.answer.statuses {
+        let mut response = response(*status, route.answer.body, route.answer.kind);
+        if route.answer.tagged {
+            response = response.header("ETag", text_header("The plan's revision."));
+        }
+        builder = builder.response(status.to_string(), response.build());
+    }
+    for status in ALWAYS.iter().chain(failures(route)) {
+        let mut response = response(*status, PROBLEM, JSON);
+        match status {
+            401 => {
+                response = response.header("WWW-Authenticate", text_header("Always `Bearer`."));
+            }
+            429 | 503 => {
+                response = response.header(
+                    "Retry-After",
+                    text_header("The number of seconds to wait before retrying."),
+                );
+            }
+            _ => {}
+        }
+        builder = builder.response(status.to_string(), response.build());
+    }
+    builder.build()
+}
+
+/// How it may fail, besides the ways in which every request may: by a name of what is not there, by what the core
+/// says against a write, by an old revision (in `If-Match` or in the body), by a snapshot that is being taken.
+fn failures(route: &Route) -> &'static [u16] {
+    let is_its_action = |other: &Route| other.method == "POST" && other.path == route.path;
+    match route.is_write() {
+        true => &[404, 409, 412, 422, 423],
+        // It says what the action would do, and is refused as that would be.
+        false if route.path.contains('{') && ROUTES.iter().any(is_its_action) => &[404, 409, 422],
+        false if route.answer.kind == BYTES => &[404, 416],
+        // What a repository says may not be trusted.
+        false if route.path.starts_with("/releases") => &[404, 422],
+        false if route.path.contains('{') => &[404],
+        false => &[],
+    }
+}
+
+/// None is an empty object, so it must be there where some field must.
+fn body(route: &Route, schemas: &Schemas) -> Option<RequestBody> {
+    if matches!(route.method.as_str(), "GET" | "DELETE") {
+        return None;
+    }
+    let schema = schemas.get(&(route.body.name)());
+    let required = match schema {
+        Some(RefOr::T(Schema::Object(object))) if !object.required.is_empty() => Required::True,
+        _ => Required::False,
+    };
+    let content = ContentBuilder::new().schema(Some(route.body.reference()));
+    let body = RequestBodyBuilder::new()
+        .content(route.takes, content.build())
+        .required(Some(required));
+    Some(body.build())
+}
+
+fn response(status: u16, answer: Named, kind: &str) -> ResponseBuilder {
+    let content = ContentBuilder::new().schema(Some(answer.reference()));
+    let status = StatusCode::from_u16(status).unwrap_or_default();
+    ResponseBuilder::new()
+        .description(status.canonical_reason().unwrap_or_default())
+        .content(kind, content.build())
+        .header(
+            "X-Request-Id",
+            text_header("The request's ID, which also appears in the daemon's debug log."),
+        )
+}
+
+fn text_header(description: &str) -> Header {
+    HeaderBuilder::new()
+        .schema(ObjectBuilder::new().schema_type(Type::String))
+        .description(Some(description))
+        .build()
+}
+
+fn operation_id(route: &Route) -> String {
+    let words = route.path.split(['/', '{', '}', '-']);
+    let words = words.filter(|word| !word.is_empty());
+    let method = route.method.as_str().to_ascii_lowercase();
+    words.fold(method, |id, word| format!("{id}_{word}"))
+}
+
+fn parameters(route: &Route) -> Vec<Parameter> {
+    let mut parameters = Vec::new();
+    for (part, named) in PARTS {
+        if route.path.contains(&format!("{{{part}}}")) {
+            parameters.push(parameter(part, ParameterIn::Path, named.reference()));
+        }
+    }
+    for (name, named) in route.query {
+        parameters.push(parameter(name, ParameterIn::Query, named.reference()));
+    }
+    let text = || ObjectBuilder::new().schema_type(Type::String);
+    let mut header = |name, schema: ObjectBuilder| {
+        parameters.push(parameter(name, ParameterIn::Header, schema.into()));
+    };
+    header("X-Request-Id", text());
+    if route.answer.kind == EVENTS {
+        let place = "^[0-9]{1,15}\\.[0-9]{1,5}$";
+        header("Last-Event-ID", text().pattern(Some(place)));
+    }
+    if route.answer.kind == BYTES {
+        header("Range", text());
+    }
+    if route.revised {
+        header("If-Match", text().pattern(Some("^\"[0-9]{1,18}\"$")));
+    }
+    if route.is_write() {
+        header("X-Reason", text().max_length(Some(REASON_LENGTH_MAX)));
+        header("Idempotency-Key", text().pattern(Some("^[!-~]{1,255}$")));
+    }
+    parameters
+}
+
+fn parameter(name: &str, place: ParameterIn, schema: RefOr<Schema>) -> Parameter {
+    let required = match place {
+        ParameterIn::Path => Required::True,
+        _ => Required::False,
+    };
+    ParameterBuilder::new()
+        .name(name)
+        .parameter_in(place)
+        .required(required)
+        .schema(Some(schema))
+        .build()
+}

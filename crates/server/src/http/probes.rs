@@ -1,0 +1,114 @@
+//! The probe listener: ready or not, for balancers, which have no token; so that tells no names, no versions and no
+//! reasons. And what monitoring reads, which does.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use aegis_updates_api::member::Consistency;
+use axum::Router;
+use axum::body::Body;
+use axum::extract::State;
+use axum::http::{HeaderMap, HeaderValue, Response, StatusCode, header};
+use axum::routing::get;
+
+use super::api::Api;
+use super::error::Problem;
+use super::middleware::auth;
+use super::middleware::auth::Entrance;
+use super::transport::certificate::Certificate;
+use crate::control::service::Readiness;
+use crate::metrics;
+
+#[derive(Clone)]
+struct Probes {
+    api: Arc<Api>,
+    certificate: Option<Arc<Certificate>>,
+    /// Whoever reaches this listener is on this host.
+    is_local: bool,
+}
+
+/// `listens` on this address.
+pub fn router(api: Arc<Api>, certificate: Option<Arc<Certificate>>, listens: IpAddr) -> Router {
+    let is_local = listens.is_loopback();
+    Router::new()
+        // The database of this host may be sent requests.
+        .route("/ready", get(ready))
+        // This daemon runs.
+        .route("/healthz", get(healthz))
+        // This member takes part.
+        .route("/readyz", get(readyz))
+        .route("/metrics", get(metrics))
+        .with_state(Probes {
+            api,
+            certificate,
+            is_local,
+        })
+}
+
+async fn ready(State(probes): State<Probes>) -> (StatusCode, &'static str) {
+    word(probes.api.core.readiness(), |readiness| {
+        readiness.database_ready
+    })
+}
+
+async fn healthz(State(probes): State<Probes>) -> (StatusCode, &'static str) {
+    word(probes.api.core.readiness(), |readiness| readiness.alive)
+}
+
+async fn readyz(State(probes): State<Probes>) -> (StatusCode, &'static str) {
+    word(probes.api.core.readiness(), |readiness| {
+        readiness.member_ready
+    })
+}
+
+fn word(readiness: Readiness, asked: fn(&Readiness) -> bool) -> (StatusCode, &'static str) {
+    if asked(&readiness) {
+        (StatusCode::OK, "ready\n")
+    } else {
+        (StatusCode::SERVICE_UNAVAILABLE, "not ready\n")
+    }
+}
+
+async fn metrics(State(probes): State<Probes>, headers: HeaderMap) -> Response<Body> {
+    let told = probes.told(&headers).await;
+    told.unwrap_or_else(Problem::into_response)
+}
+
+impl Probes {
+    async fn told(&self, headers: &HeaderMap) -> Result<Response<Body>, Problem> {
+        let core = &self.api.core;
+        let state = core.read(Consistency::Local).await?.state;
+        let identity = core.identity();
+        if !self.is_local {
+            auth::principal(&self.api, Entrance::Network, headers, &state)?;
+        }
+        let consensus = core.consensus();
+        let leads = consensus.leader == Some(identity.member);
+        let until = self.certificate.as_ref();
+        let until = until.and_then(|certificate| certificate.expiry());
+        let seen = metrics::Seen {
+            waits: match leads {
+                true => core.explain().await.unwrap_or_default(),
+                false => Vec::new(),
+            },
+            node: identity.node,
+            host: core.own_host(),
+            wall_ms: core.wall_ms(),
+            certificate_until_ms: until.and_then(unix_ms),
+            cache_hit_ratio: self.api.cache.hit_ratio(),
+            consensus,
+            leads,
+        };
+        // Text is written to memory, which does not fail.
+        let text = metrics::text(&state, &seen).unwrap_or_default();
+        let mut response = Response::new(Body::from(text));
+        let kind = HeaderValue::from_static(metrics::KIND);
+        response.headers_mut().insert(header::CONTENT_TYPE, kind);
+        Ok(response)
+    }
+}
+
+fn unix_ms(at: SystemTime) -> Option<u64> {
+    u64::try_from(at.duration_since(UNIX_EPOCH).ok()?.as_millis()).ok()
+}

@@ -1,0 +1,178 @@
+//! The table of routes, and the one way through which every request goes: who, how often, may they, and only then
+//! what they want.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, LazyLock};
+
+use aegis_updates_api::member::Consistency;
+use aegis_updates_api::{PREFIX, random};
+use aegis_updates_core::access::principal::{Principal, Role};
+use axum::Router;
+use axum::body::Body;
+use axum::extract::{FromRequestParts as _, RawPathParams, Request, State};
+use axum::http::{HeaderMap, HeaderValue, Response};
+use axum::middleware::{Next, from_fn_with_state};
+use axum::routing::{MethodFilter, get, on};
+use tokio::time::Instant;
+
+use super::api::Api;
+use super::call::{self, Answer, Call, Query};
+use super::error::Problem;
+use super::kind::Kind;
+use super::middleware::auth;
+use super::middleware::auth::Entrance;
+use super::route::Route;
+use super::routes::{
+    artifacts, begin, cache, cluster, edit, epochs, events, export, holds, journal, members, nodes,
+    plans, policies, quarantine, records, releases, scopes, seed, session, snapshots, steering,
+    tokens,
+};
+use super::{openapi, shared};
+use crate::dashboard;
+
+/// Every route there is; the rows stand beside their handlers.
+pub static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
+    let resources = [
+        seed::routes(),
+        plans::routes(),
+        events::routes(),
+        steering::routes(),
+        edit::routes(),
+        begin::routes(),
+        nodes::routes(),
+        cluster::routes(),
+        members::routes(),
+        holds::routes(),
+        journal::routes(),
+        export::routes(),
+        releases::routes(),
+        policies::routes(),
+        quarantine::routes(),
+        scopes::routes(),
+        snapshots::routes(),
+        records::routes(),
+        epochs::routes(),
+        cache::routes(),
+        artifacts::routes(),
+        tokens::routes(),
+        session::routes(),
+    ];
+    resources.into_iter().flatten().collect()
+});
+
+pub fn router(api: &Arc<Api>) -> Router {
+    let mut router = Router::new();
+    for route in ROUTES.iter() {
+        let Ok(filter) = MethodFilter::try_from(route.method.clone()) else {
+            continue;
+        };
+        let api = Arc::clone(api);
+        let serve = move |request: Request| serve(Arc::clone(&api), route, request);
+        router = router.route(&format!("{PREFIX}{}", route.path), on(filter, serve));
+    }
+    router
+        .route(openapi::PATH, get(openapi::serve))
+        .merge(dashboard::router().route_layer(from_fn_with_state(Arc::clone(api), named)))
+        .fallback(not_found)
+        .method_not_allowed_fallback(not_allowed)
+}
+
+/// The page is shown under this daemon's own names alone.
+async fn named(State(api): State<Arc<Api>>, request: Request, next: Next) -> Response<Body> {
+    match api.names.check(request.headers()) {
+        Ok(()) => next.run(request).await,
+        Err(problem) => problem.into_response(),
+    }
+}
+
+async fn serve(api: Arc<Api>, route: &'static Route, request: Request) -> Response<Body> {
+    let id = request_id(request.headers());
+    let method = request.method().clone();
+    let mut response = answer(api, route, request)
+        .await
+        .unwrap_or_else(Problem::into_response);
+    tracing::debug!(request = %id, %method, path = route.path, status = response.status().as_u16());
+    if let Ok(value) = HeaderValue::from_str(&id) {
+        response.headers_mut().insert("x-request-id", value);
+    }
+    response
+}
+
+async fn answer(api: Arc<Api>, route: &Route, request: Request) -> Answer {
+    let arrived = Instant::now();
+    let (mut parts, body) = request.into_parts();
+    let entrance = parts.extensions.remove().unwrap_or(Entrance::Network);
+    let by_cookie = session::of(&parts.headers).is_some();
+    if by_cookie {
+        api.names.check(&parts.headers)?;
+    }
+    let reading = api.core.read(Consistency::Local).await?;
+    let principal = auth::principal(&api, entrance, &parts.headers, &reading.state);
+    drop(reading);
+    api.admit(principal.as_ref().ok())?;
+    let principal = principal?;
+    authorize(&principal, route.role)?;
+    if route.is_write() && by_cookie {
+        session::check_page(&parts.headers)?;
+    }
+    let params = RawPathParams::from_request_parts(&mut parts, &()).await;
+    let params = params.map_err(|_| Kind::MalformedPath.problem("the path is not valid UTF-8"))?;
+    let params: BTreeMap<String, String> = params
+        .iter()
+        .map(|(name, value)| (name.to_owned(), value.to_owned()))
+        .collect();
+    let reason = match route.is_write() {
+        true => call::reason(&parts.headers)?,
+        false => None,
+    };
+    let call = Call {
+        api,
+        arrived,
+        principal,
+        query: Query::of(parts.uri.query().unwrap_or_default(), route)?,
+        method: parts.method,
+        uri: parts.uri,
+        params,
+        headers: parts.headers,
+        reason,
+        request: None,
+    };
+    shared::answer(route, call, body).await
+}
+
+fn authorize(principal: &Principal, needed: Role) -> Result<(), Problem> {
+    let role = principal.role();
+    if role.includes(needed) {
+        return Ok(());
+    }
+    let what =
+        format!("{principal} has the {role} role, but this request requires the {needed} role");
+    Err(Kind::Forbidden.problem(what))
+}
+
+/// The client's own, where it is fit for logs, else a new one.
+fn request_id(headers: &HeaderMap) -> String {
+    let usable = |id: &&str| {
+        (1..=64).contains(&id.len())
+            && id
+                .bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+    };
+    let given = headers
+        .get("x-request-id")
+        .and_then(|id| id.to_str().ok())
+        .filter(usable);
+    given.map_or_else(random::hexadecimal::<8>, str::to_owned)
+}
+
+async fn not_found() -> Response<Body> {
+    Kind::UnknownRoute
+        .problem("no route matches this path")
+        .into_response()
+}
+
+async fn not_allowed() -> Response<Body> {
+    Kind::MethodNotAllowed
+        .problem("this route does not support the request method")
+        .into_response()
+}

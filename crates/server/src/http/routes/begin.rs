@@ -1,0 +1,152 @@
+//! Plans that are created and executed by one request. What would be refused is refused before anything is written.
+
+use aegis_updates_api::plan::Plan;
+use aegis_updates_api::plans::{CreatePlan, PlanWritten};
+use aegis_updates_api::texts::Lifetime;
+use aegis_updates_core::base::ids::PlanId;
+use aegis_updates_core::plans::plan::{Direction, Status};
+use aegis_updates_core::plans::strategy::Strategy;
+use aegis_updates_core::plans::{plan, spec};
+use aegis_updates_core::state_machine::commands::{CancelPlan, ExecutePlan};
+use aegis_updates_core::state_machine::refusal::Refusal;
+use aegis_updates_core::state_machine::state::State;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use utoipa::ToSchema;
+
+use super::create::{self, Asked};
+use super::seed::{created, written};
+use crate::http::call::{Call, node_name};
+use crate::http::error::Problem;
+use crate::http::kind::Kind;
+use crate::http::route::{New, routes};
+
+/// The new plan. It is `Pending` where it needs approvals, or waits until the one before has ended: `POST /execute` then.
+type Begun = New<201, PlanWritten>;
+
+routes! {
+    POST "/nodes/{node}/drain" Operator "Drain a node for host maintenance" drain;
+    POST "/plans/{id}/continue" Operator "Continue an ended update on the remaining nodes (execute the new plan if it is Pending)" go_on;
+    POST "/plans/{id}/supersede" Operator "Replace a plan with a roll of another release (execute the new plan if it is Pending)" supersede;
+    POST "/scopes/{scope}/cutovers" Operator "Roll a release to a scope's nodes (execute the new plan if it is Pending)" cut_over;
+}
+
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct Drain {
+    /// How long until the node automatically returns to rotation, such as `2h`.
+    #[schema(value_type = Lifetime)]
+    ttl: String,
+    #[schema(value_type = Option<Strategy>)]
+    strategy: Option<Value>,
+}
+
+async fn drain(call: Call, Drain { ttl, strategy }: Drain) -> Result<Begun, Problem> {
+    let body = CreatePlan {
+        nodes: Some(vec![call.node()?.to_string()]),
+        ttl: Some(ttl),
+        strategy,
+        ..CreatePlan::of(spec::Kind::Drain)
+    };
+    begin(&call, body, None).await
+}
+
+async fn go_on(call: Call) -> Result<Begun, Problem> {
+    let (id, state) = (call.plan()?, call.read().await?.state);
+    let plan = state.plan(id)?;
+    if !(plan.is_update() && plan.status.is_final()) {
+        let help = "only an update that has ended can be continued; to resume a paused plan, run `aegis-updates plan resume PLAN`";
+        return Err(wrong_status(plan, "continue").help(help));
+    }
+    begin(&call, CreatePlan::again(Plan::of(plan, &state)), None).await
+}
+
+async fn supersede(call: Call, body: CreatePlan) -> Result<Begun, Problem> {
+    let (id, state) = (call.plan()?, call.read().await?.state);
+    let plan = state.plan(id)?;
+    let goes_forward = match plan.status {
+        Status::Paused { of, .. } => of == Direction::Forward,
+        _ => matches!(plan.status, Status::Pending | Status::InProgress),
+    };
+    // Of a drain somebody still works on the host.
+    let can_be = goes_forward && plan.kind != spec::Kind::Drain;
+    if !can_be && !is_repeated(&call, &state) {
+        return Err(wrong_status(plan, "be superseded"));
+    }
+    begin(&call, body.in_place_of(&Plan::of(plan, &state)), Some(id)).await
+}
+
+async fn cut_over(call: Call, body: CreatePlan) -> Result<Begun, Problem> {
+    if body.nodes.is_some() || body.scope.is_some() {
+        let what = "`nodes` and `scope` are not allowed here, because the path selects the nodes";
+        return Err(Kind::MalformedBody.problem(what));
+    }
+    let scope = Some(node_name(call.param("scope"))?);
+    begin(&call, CreatePlan { scope, ..body }, None).await
+}
+
+/// The request's key is the creation's. Sent again, it finds that plan and does what is left.
+async fn begin(call: &Call, body: CreatePlan, instead: Option<PlanId>) -> Result<Begun, Problem> {
+    let asked = create::asked(call, body).await?;
+    let is_new = !is_repeated(call, &call.read().await?.state);
+    if is_new {
+        check(call, &asked, instead).await?;
+    }
+    let plan = created(call, asked).await?;
+    if call.read().await?.state.plan(plan)?.status == Status::Pending {
+        execute(call, plan, instead).await?;
+    }
+    let body = written(call, plan).await;
+    Ok(New { is_new, body })
+}
+
+async fn check(call: &Call, asked: &Asked, instead: Option<PlanId>) -> Result<(), Problem> {
+    let preview = call.api.core.preview(asked.spec.clone()).await?;
+    match preview.refused {
+        Some(Refusal::PlanLive { plan }) if Some(plan) == instead => {}
+        Some(refusal) => return Err(refusal.into()),
+        None => {}
+    }
+    let mut nodes = preview.waves.iter().flatten();
+    let unfetched = nodes.find_map(|node| Some((&node.node, node.artifact_error.as_ref()?)));
+    unfetched.map_or(Ok(()), |(node, why)| {
+        Err(Kind::ArtifactRefused.problem(format!("{node} cannot fetch the release: {why}")))
+    })
+}
+
+/// A plan that is refused after all, since somebody else was quicker, does not stay behind.
+async fn execute(call: &Call, plan: PlanId, instead: Option<PlanId>) -> Result<(), Problem> {
+    let executed = async {
+        if let Some(plan) = instead {
+            call.submit_beside(CancelPlan { plan }).await?;
+        }
+        let execute = ExecutePlan {
+            plan,
+            // What a colleague edited meanwhile is not what was asked for.
+            revision: Some(1),
+            basis: None,
+        };
+        call.submit_beside(execute).await
+    };
+    let Err(problem) = executed.await else {
+        return Ok(());
+    };
+    match problem.body.code.as_str() {
+        "not_approved" | "revision_mismatch" => Ok(()),
+        "plan_live" if instead.is_some() => Ok(()),
+        _ if problem.retry_after_s.is_some() => Err(problem),
+        _ => call
+            .submit_beside(CancelPlan { plan })
+            .await
+            .and(Err(problem)),
+    }
+}
+
+fn is_repeated(call: &Call, state: &State) -> bool {
+    let key = call.request.as_ref().map(|request| request.key.clone());
+    key.is_some_and(|key| state.requests.contains_key(&(call.principal.clone(), key)))
+}
+
+fn wrong_status(plan: &plan::Plan, event: &str) -> Problem {
+    aegis_updates_core::state_machine::edges::wrong(plan.id, &plan.status, event).into()
+}

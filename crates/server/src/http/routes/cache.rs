@@ -1,0 +1,64 @@
+//! Values that programs keep at a member, and the word that they were changed.
+
+use aegis_updates_api::Done;
+use aegis_updates_api::cache::{Cached, Invalidate, Keep};
+use aegis_updates_core::base::limits::CACHE_KEY_LENGTH_MAX;
+use aegis_updates_core::state_machine::commands::InvalidateCache;
+
+use crate::http::call::{Call, clipped};
+use crate::http::error::Problem;
+use crate::http::kind::Kind;
+use crate::http::route::routes;
+
+routes! {
+    GET "/cache/{key}" Viewer "Read a value from this member's cache, unless it was invalidated" get;
+    PUT "/cache/{key}" Operator "Store a value in this member's cache" put;
+    POST "/cache/invalidations" Operator "Invalidate values older than a cache epoch on every member" invalidate;
+}
+
+/// Never by this member's own state alone: cut off from the others, it does not hear that a value was changed.
+async fn get(call: Call) -> Result<Cached, Problem> {
+    let key = key(call.param("key"))?;
+    let floor = call.read().await?.state.cache_floor(&key);
+    let cache = &call.api.cache;
+    let (value, epoch) = cache.get(&key, floor).unzip();
+    Ok(Cached {
+        key,
+        value: value.map(Into::into),
+        epoch,
+        floor,
+        hit_ratio: cache.hit_ratio(),
+    })
+}
+
+async fn put(call: Call, body: Keep) -> Result<Done, Problem> {
+    let key = key(call.param("key"))?;
+    let floor = call.read().await?.state.cache_floor(&key);
+    let counts = body.epoch >= floor;
+    let value = body.value.as_bytes().to_vec();
+    let changed = counts && call.api.cache.set(key, value, body.epoch);
+    Ok(Done { changed })
+}
+
+async fn invalidate(call: Call, body: Invalidate) -> Result<Done, Problem> {
+    let keys = body.keys.iter().map(|text| key(text));
+    let command = InvalidateCache {
+        keys: keys.collect::<Result<_, _>>()?,
+        epoch: body.epoch,
+    };
+    Ok(call.submit(command).await?.into())
+}
+
+fn key(text: &str) -> Result<String, Problem> {
+    let is_printable = |byte: u8| matches!(byte, b' '..=b'~');
+    let begins = text
+        .bytes()
+        .next()
+        .is_some_and(|byte| byte.is_ascii_alphanumeric());
+    match begins && text.len() <= CACHE_KEY_LENGTH_MAX && text.bytes().all(is_printable) {
+        true => Ok(text.to_owned()),
+        false => Err(Kind::MalformedParameter
+            .problem(format!("`{}` is not a valid cache key", clipped(text)))
+            .help("use up to 255 printable ASCII characters, starting with a letter or digit")),
+    }
+}

@@ -1,0 +1,128 @@
+//! The cluster as a whole: who leads, who votes, how fresh the quorum is, at which version it is; handing
+//! leadership over, and raising the version.
+
+use std::collections::BTreeMap;
+
+use aegis_updates_api::Done;
+use aegis_updates_api::cluster::{
+    Cluster, Finalize, Finalized, ReplaceCa, Set, StateDigest, Transfer,
+};
+use aegis_updates_api::summary::{Seen, Summary};
+use aegis_updates_core::access::principal::Principal;
+use aegis_updates_core::base::limits::HEALTH_AGE_MAX;
+use aegis_updates_core::decision::waiting;
+use aegis_updates_core::decision::waiting::REPLACING_CA;
+use aegis_updates_core::state_machine::commands::{ChangeSettings, RaiseVersion};
+use aegis_updates_core::state_machine::refusal::Refusal;
+
+use crate::http::call::{Call, node_name};
+use crate::http::error::Problem;
+use crate::http::kind::Kind;
+use crate::http::parameters::CLUSTER;
+use crate::http::route::routes;
+
+routes! {
+    GET "/summary" Viewer "Get the cluster's overall status, each node's state and any current waits" summary;
+    GET "/cluster" Viewer "Get the cluster's leader, voters and quorum status" show, query(CLUSTER);
+    POST "/cluster/leader" Admin "Transfer leadership to another member" transfer;
+    POST "/cluster/settings" Admin "Change cluster-wide settings" set;
+    POST "/cluster/ca" Admin "Rotate the cluster's certificate authority" replace_ca;
+    POST "/cluster/finalize" Admin "Raise the cluster version permanently" finalize;
+}
+
+async fn show(call: Call) -> Result<Cluster, Problem> {
+    let digest: Option<bool> = call.query.parsed("digest", Kind::MalformedParameter)?;
+    let reading = call.read().await?;
+    let core = &call.api.core;
+    let replacing_ca = match reading.state.head.authority {
+        Some(_) => replacing_ca(&call).await,
+        None => None,
+    };
+    let state = (digest == Some(true)).then(|| StateDigest::of(&reading.state));
+    Ok(Cluster {
+        state,
+        replacing_ca,
+        ..Cluster::of(&reading, core.consensus(), core.identity())
+    })
+}
+
+/// In the words of `explain`, since only the leader knows who has done what.
+async fn replacing_ca(call: &Call) -> Option<String> {
+    let waits = call.in_time(call.api.core.explain()).await?.ok()?;
+    let mut waits = waits.into_iter();
+    let wait = waits.find(|wait| wait.code == REPLACING_CA)?;
+    Some(wait.detail)
+}
+
+async fn summary(call: Call) -> Result<Summary, Problem> {
+    let reading = call.read().await?;
+    let core = &call.api.core;
+    let consensus = core.consensus();
+    // A leader that hears no majority believes in itself for a while.
+    let heard = consensus.quorum_ack_age_ms;
+    let is_heard = heard.is_none_or(|age_ms| age_ms <= HEALTH_AGE_MAX.0);
+    let identity = core.identity();
+    let has_leader = consensus.outdated || consensus.leader.is_some() && is_heard;
+    let waits = match has_leader {
+        // The leader knows it as a silent host.
+        true if consensus.outdated => Some(vec![waiting::outdated(&identity.node)]),
+        true => call.in_time(core.explain()).await.and_then(Result::ok),
+        false => None,
+    };
+    let seen = Seen {
+        cluster: identity.cluster,
+        // Without a leader each host is asked, for a second at most.
+        hosts: core.hosts().await,
+        waits: waits.unwrap_or_default(),
+        has_leader,
+        lost: consensus.lost,
+        wall_ms: core.wall_ms(),
+    };
+    Ok(Summary::of(&reading, seen))
+}
+
+/// Raises the cluster version for good: daemons that do not know it will not start any more.
+async fn finalize(call: Call, body: Finalize) -> Result<Finalized, Problem> {
+    let raise = RaiseVersion {
+        to: body.version,
+        // What every member supports only the leader knows, and it fills it in.
+        supported: BTreeMap::new(),
+    };
+    let Done { changed } = call.submit(raise).await?.into();
+    let (reading, _) = call.read_back().await?;
+    Ok(Finalized {
+        changed,
+        version: reading.state.head.version,
+    })
+}
+
+async fn set(call: Call, body: Set) -> Result<Done, Problem> {
+    let change = ChangeSettings {
+        url_allow: body.url_allow,
+        release_source: body.release_source,
+        voters_max: body.max_voters,
+        approvals: body.approvals,
+        snapshot_every: body.snapshot_every,
+    };
+    Ok(call.submit(change).await?.into())
+}
+
+async fn replace_ca(call: Call, body: ReplaceCa) -> Result<Done, Problem> {
+    let (core, actor) = (&call.api.core, call.principal.clone());
+    let in_the_clear =
+        !matches!(actor, Principal::Host { .. }) && core.identity().insecure_plaintext;
+    if body.ca.is_some() && in_the_clear {
+        let why = "the CA's private key was sent in plaintext; use TLS or the control socket on a member's host".to_owned();
+        return Err(Refusal::CaNotReplaced { why }.into());
+    }
+    let given = body.ca.map(|own| (own.certificate, own.key));
+    let begun = core.replace_ca(actor, call.reason.clone(), given);
+    Ok(begun.await?.into())
+}
+
+async fn transfer(call: Call, body: Transfer) -> Result<Done, Problem> {
+    let to = node_name(&body.to)?;
+    let (core, actor) = (&call.api.core, call.principal.clone());
+    let transferred = core.transfer_leader(actor, call.reason.clone(), to);
+    Ok(transferred.await?.into())
+}

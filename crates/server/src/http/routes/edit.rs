@@ -1,0 +1,155 @@
+//! A plan is corrected after it was made, and what was corrected is read.
+
+use aegis_updates_api::plans as api;
+use aegis_updates_api::plans::{CreatePlan, Edit, PlanWritten, Revisions};
+use aegis_updates_api::when::rfc3339;
+use aegis_updates_core::plans::origins::{archive_at, in_archive};
+use aegis_updates_core::plans::plan::Plan;
+use aegis_updates_core::plans::spec;
+use aegis_updates_core::plans::spec::{Release, Spec};
+use aegis_updates_core::state_machine::commands::plan::edit_plan::Source;
+use aegis_updates_core::state_machine::commands::{EditPlan, KeepMetadata};
+use aegis_updates_core::state_machine::refusal::Refusal;
+use aegis_updates_core::state_machine::request::check_url;
+
+use super::brought;
+use super::seed::written;
+use super::strategy::changed;
+use crate::http::call::Call;
+use crate::http::error::Problem;
+use crate::http::kind::Kind;
+use crate::http::route::routes;
+
+routes! {
+    PATCH "/plans/{id}" Operator "Edit a plan's timeouts or release source" edit, revised();
+    GET "/plans/{id}/revisions" Viewer "List a plan's edits" revisions;
+}
+
+async fn edit(call: Call, body: api::EditPlan) -> Result<PlanWritten, Problem> {
+    let (id, asked) = (call.plan()?, call.if_match()?);
+    let plan = call.read().await?.state.plan(id)?.clone();
+    let deadlines = match body.deadlines {
+        Some(given) => changed(&plan.strategy.deadlines, given)?,
+        None => plan.strategy.deadlines.clone(),
+    };
+    let source = match (body.binary_url, body.sha256) {
+        (None, None) => None,
+        (url, sha256) => Some(source(&call, &plan, url, sha256).await?),
+    };
+    let command = EditPlan {
+        plan: id,
+        deadlines,
+        source,
+        // What is not given was read above, and must not undo a colleague's edit since.
+        revision: asked.or(Some(plan.revision)),
+    };
+    call.submit(command).await?;
+    Ok(written(&call, id).await)
+}
+
+async fn source(
+    call: &Call,
+    plan: &Plan,
+    url: Option<String>,
+    sha256: Option<String>,
+) -> Result<Source, Problem> {
+    let was = plan.release.as_ref();
+    let was = was.ok_or(Refusal::NothingFetched { plan: plan.id })?;
+    let archive = archive_at(&was.url);
+    let url = match url {
+        Some(url) => brought::url(&url)?,
+        None => was.url.split('#').next().unwrap_or_default().to_owned(),
+    };
+    let given = sha256.as_deref().map(brought::sha256).transpose()?;
+    let is = match given.filter(|given| *given != was.sha256 && Some(*given) != archive) {
+        Some(other) => other_file(call, was, url, other.to_string()).await?,
+        None => Release {
+            url: archive.map_or(url.clone(), |archive| in_archive(&url, &archive)),
+            ..was.clone()
+        },
+    };
+    if is.url != was.url && !plan.status.is_final() {
+        check_reached(call, plan, &is).await?;
+    }
+    let Release { url, sha256, .. } = is;
+    Ok(Source { url, sha256 })
+}
+
+/// It is judged like the release of a new plan.
+async fn other_file(
+    call: &Call,
+    was: &Release,
+    url: String,
+    sha256: String,
+) -> Result<Release, Problem> {
+    let body = CreatePlan {
+        version: Some(was.version.to_string()),
+        binary_url: Some(url),
+        sha256: Some(sha256),
+        back_up_data: was.back_up_data,
+        irreversible: was.irreversible,
+        ..CreatePlan::of(spec::Kind::Update)
+    };
+    let (is, metadata) = brought::release(call, &body).await?;
+    let as_planned = Release {
+        url: is.url.clone(),
+        sha256: is.sha256,
+        ..was.clone()
+    };
+    if is != as_planned {
+        let what =
+            "the signed metadata of this file requires different roll options than the plan has";
+        let help = format!(
+            "cancel the plan, then run `aegis-updates roll {}`",
+            is.version
+        );
+        return Err(Kind::ReleaseRefused.problem(what).help(help));
+    }
+    if let Some(metadata) = metadata {
+        call.submit_beside(KeepMetadata { metadata }).await?;
+    }
+    Ok(is)
+}
+
+/// A slip of the finger would else end the plan that was to be saved.
+async fn check_reached(call: &Call, plan: &Plan, release: &Release) -> Result<(), Problem> {
+    check_url(&call.read().await?.state, &release.url)?;
+    let spec = Spec {
+        release: Some(release.clone()),
+        drain_ms: None,
+        nodes: plan.asked_nodes.clone(),
+        strategy: plan.strategy.clone(),
+        data: plan.data.clone().unwrap_or_default(),
+    };
+    let waves = call.api.core.preview(spec).await?.waves;
+    // A host that is silent says neither yes nor no.
+    let nodes = waves.into_iter().flatten();
+    let looked = nodes.filter(|node| node.disk_free_bytes.is_some());
+    let errors: Option<Vec<String>> = looked.map(|node| node.artifact_error).collect();
+    match errors.as_deref() {
+        Some([why, ..]) => Err(Kind::ArtifactRefused
+            .problem(format!(
+                "no host can fetch the release from the new URL: {why}"
+            ))
+            .help("correct the URL and retry; the plan was not changed")),
+        _ => Ok(()),
+    }
+}
+
+async fn revisions(call: Call) -> Result<Revisions, Problem> {
+    let id = call.plan()?;
+    let reading = call.read().await?;
+    let plan = reading.state.plan(id)?;
+    let edits = plan.edits.iter().map(|edit| Edit {
+        revision: edit.revision,
+        by: edit.by.clone(),
+        reason: edit.reason.clone(),
+        at: rfc3339(edit.wall_ms),
+        changes: edit.changes.clone(),
+    });
+    Ok(Revisions {
+        revision: plan.revision,
+        edits: edits.collect(),
+        stale_ms: reading.stale_ms,
+    })
+}

@@ -1,0 +1,65 @@
+//! Epochs: one of who is who, which ends when a member, an administrator or the trusted root changes, and one that ends
+//! with each snapshot. Who replaces an administrator.
+
+use aegis_updates_api::Done;
+use aegis_updates_api::epochs::{Advance, Epochs, ReplaceAdmin};
+use aegis_updates_core::access::principal::Role;
+use aegis_updates_core::access::token::{Permission, Token};
+use aegis_updates_core::state_machine::commands;
+use aegis_updates_core::state_machine::state::State;
+
+use crate::http::call::Call;
+use crate::http::error::Problem;
+use crate::http::parameters::READ;
+use crate::http::route::routes;
+
+routes! {
+    GET "/epochs" Viewer "Get the current identity and snapshot epochs" list, query(READ);
+    POST "/epochs/identity" Admin "Advance the identity epoch" advance;
+    POST "/admins/replacements" Viewer "Replace an administrator, authorized by the approvers' signatures" replace;
+}
+
+async fn list(call: Call) -> Result<Epochs, Problem> {
+    let reading = call.read().await?;
+    let head = &reading.state.head;
+    let cluster = head.cluster.as_ref();
+    Ok(Epochs {
+        cluster: cluster.map_or_else(String::new, |cluster| cluster.id.clone()),
+        identity: head.identity_epoch,
+        snapshot: head.snapshot_epoch,
+        administrators: administrators(&reading.state),
+        replaced: head.admins_replaced,
+        replacements: head.replacements.clone(),
+        stale_ms: reading.stale_ms,
+    })
+}
+
+fn administrators(state: &State) -> Vec<String> {
+    let now = state.head.clock.wall_ms;
+    let is_admin =
+        |token: &&Token| token.grants == Permission::Role(Role::Admin) && token.is_valid_at(now);
+    let tokens = state.tokens.values().filter(is_admin);
+    tokens.map(|token| token.id.clone()).collect()
+}
+
+async fn advance(call: Call, body: Advance) -> Result<Done, Problem> {
+    let Advance { from } = body;
+    Ok(call.submit(commands::AdvanceEpoch { from }).await?.into())
+}
+
+/// Its signatures are what gives the right to it, not who brings them.
+async fn replace(call: Call, body: ReplaceAdmin) -> Result<Done, Problem> {
+    let ReplaceAdmin {
+        old,
+        new,
+        signatures,
+        at_epoch,
+    } = body;
+    let command = commands::ReplaceAdmin {
+        old,
+        new,
+        signatures,
+        at_epoch,
+    };
+    Ok(call.submit(command).await?.into())
+}

@@ -1,0 +1,234 @@
+//! The journal as server-sent events: a plan's, one family's, or all of it. An event's id is its place in the journal,
+//! the same on every member, so a client that lost one member goes on at another with `Last-Event-ID`.
+
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use aegis_updates_api::journal::{Event, Place};
+use aegis_updates_api::member::{Consistency, Order};
+use aegis_updates_core::access::principal::Principal;
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::ids::PlanId;
+use aegis_updates_core::journal::fact::Fact;
+use aegis_updates_core::journal::family::Family;
+use aegis_updates_core::journal::record::Record;
+use aegis_updates_core::plans::plan::Plan;
+use axum::body::{Body, Bytes};
+use axum::http::{HeaderValue, Response, header};
+use futures_util::stream;
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::{Instant, timeout_at};
+
+use super::journal::family;
+use super::session;
+use crate::control::watcher::Watcher;
+use crate::http::api::{Api, WATCHERS_MAX};
+use crate::http::call::Call;
+use crate::http::error::Problem;
+use crate::http::kind::Kind;
+use crate::http::middleware::auth;
+use crate::http::parameters::FAMILY;
+use crate::http::route::{EVENTS, Form, Named, Respond, routes};
+
+/// Records read at once.
+const PAGE: usize = 256;
+/// Who watches goes on at another member when this one is silent for much longer.
+const KEEP_ALIVE: Duration = Duration::from_secs(5);
+
+routes! {
+    GET "/plans/{id}/events" Viewer "Stream a plan's events" follow, query(&[]);
+    GET "/journal/events" Viewer "Stream new journal records" follow_journal, query(&[FAMILY]);
+    GET "/cache/events" Viewer "Stream cache invalidations" follow_cache, query(&[]);
+}
+
+struct Events(Follower);
+
+struct Follower {
+    api: Arc<Api>,
+    principal: Principal,
+    /// Of a browser.
+    cookie: Option<Digest>,
+    /// `None`: it has no end.
+    plan: Option<PlanId>,
+    family: Option<Family>,
+    after: Option<(u64, u32)>,
+    applied: Watcher,
+    ready: VecDeque<Event>,
+    ended: bool,
+    /// When the client last heard anything.
+    said: Instant,
+    _permit: OwnedSemaphorePermit,
+}
+
+async fn follow(call: Call) -> Result<Events, Problem> {
+    let plan = call.plan()?;
+    // A plan just made elsewhere may not have arrived here: the linearizable read waits for it.
+    let (reading, _) = call.read_back().await?;
+    let created = reading.state.plan(plan)?.created_index;
+    events(call, Some(plan), None, created.checked_sub(1))
+}
+
+async fn follow_journal(call: Call) -> Result<Events, Problem> {
+    let family = family(&call)?;
+    from_now(call, family).await
+}
+
+async fn follow_cache(call: Call) -> Result<Events, Problem> {
+    from_now(call, Some(Family::CacheInvalidated)).await
+}
+
+/// Unless the client says where it was.
+async fn from_now(call: Call, family: Option<Family>) -> Result<Events, Problem> {
+    let (reading, _) = call.read_back().await?;
+    let now = reading.state.head.applied;
+    events(call, None, family, Some(now))
+}
+
+fn events(
+    call: Call,
+    plan: Option<PlanId>,
+    family: Option<Family>,
+    before: Option<u64>,
+) -> Result<Events, Problem> {
+    let last = last_event(&call)?;
+    let permit = Arc::clone(&call.api.watchers).try_acquire_owned();
+    let permit = permit.map_err(|_| {
+        Kind::TooManyWatchers
+            .problem(format!(
+                "this member has reached its limit of {WATCHERS_MAX} event streams"
+            ))
+            .retry_after(5)
+    })?;
+    Ok(Events(Follower {
+        applied: call.api.core.applied(),
+        cookie: session::of(&call.headers),
+        api: call.api,
+        principal: call.principal,
+        plan,
+        family,
+        after: last.or_else(|| Some((before?, u32::MAX))),
+        ready: VecDeque::new(),
+        ended: false,
+        said: Instant::now(),
+        _permit: permit,
+    }))
+}
+
+impl Respond for Events {
+    fn form() -> Form {
+        Form {
+            statuses: &[200],
+            kind: EVENTS,
+            body: Named::of::<Event>(),
+            tagged: false,
+        }
+    }
+
+    fn respond(self) -> Response<Body> {
+        let events = stream::unfold(self.0, |mut follower| async move {
+            let event = follower.next().await?;
+            Some((Ok::<_, Infallible>(event), follower))
+        });
+        let mut response = Response::new(Body::from_stream(events));
+        let headers = response.headers_mut();
+        let kind = HeaderValue::from_static(EVENTS);
+        headers.insert(header::CONTENT_TYPE, kind);
+        headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        response
+    }
+}
+
+impl Follower {
+    /// `None` ends the stream: the plan is final and all of it was sent, this member stops, or the token or
+    /// session that opened it is good no more.
+    async fn next(&mut self) -> Option<Bytes> {
+        loop {
+            if let Some(event) = self.ready.pop_front() {
+                self.said = Instant::now();
+                return Some(Bytes::from(event.to_string()));
+            }
+            if self.ended {
+                return None;
+            }
+            if self.read_on().await? && self.ready.is_empty() {
+                match timeout_at(self.said + KEEP_ALIVE, self.applied.changed()).await {
+                    Ok(Ok(())) => {}
+                    Ok(Err(_)) => return None,
+                    Err(_) => {
+                        self.said = Instant::now();
+                        return Some(Bytes::from_static(b": keep-alive\n\n"));
+                    }
+                }
+            }
+        }
+    }
+
+    /// Reads a page of the journal; true when nothing is left of it. The state is let go of before anything is
+    /// waited for: one that is held is copied by the next entry.
+    async fn read_on(&mut self) -> Option<bool> {
+        let core = Arc::clone(&self.api.core);
+        if let Some(cookie) = &self.cookie {
+            self.api.sessions.token(cookie, core.wall_ms())?;
+        }
+        // The plan's end is looked for first: a record of it that is read afterwards is not missed.
+        let ended = {
+            let state = core.read(Consistency::Local).await.ok()?.state;
+            auth::still_good(&self.principal, &state, core.wall_ms())?;
+            match self.plan {
+                Some(id) => {
+                    let status = &state.plans.get(&id)?.status;
+                    status.is_final().then_some(status.name())
+                }
+                None => None,
+            }
+        };
+        let records = core.journal(Order::Oldest, self.after, PAGE).await.ok()?;
+        if let Some(last) = records.last() {
+            self.after = Some((last.index, last.ordinal));
+            let state = core.read(Consistency::Local).await.ok()?.state;
+            let plan = self.plan.and_then(|id| state.plans.get(&id));
+            let sent = records.iter().map(Arc::as_ref);
+            let sent = sent.filter(|record| match plan {
+                Some(plan) => concerns(record, plan),
+                None => self
+                    .family
+                    .is_none_or(|family| Family::of(&record.fact) == Some(family)),
+            });
+            self.ready.extend(sent.map(Event::from));
+        }
+        let caught_up = records.len() < PAGE;
+        if let Some(status) = ended.filter(|_| caught_up) {
+            self.ended = true;
+            self.ready.push_back(Event::end(status));
+        }
+        Some(caught_up)
+    }
+}
+
+fn last_event(call: &Call) -> Result<Option<(u64, u32)>, Problem> {
+    let Some(given) = call.headers.get("last-event-id") else {
+        return Ok(None);
+    };
+    let place: Result<Place, String> = given.to_str().unwrap_or_default().parse();
+    let Place(index, ordinal) = place.map_err(|error| Kind::MalformedPlace.problem(error))?;
+    Ok(Some((index, ordinal)))
+}
+
+/// Facts of the plan; of its nodes while it is or was at work on them; and of who leads meanwhile.
+fn concerns(record: &Record, plan: &Plan) -> bool {
+    let ended = plan.ended_wall_ms.unwrap_or(u64::MAX);
+    let meanwhile = (plan.created_wall_ms..=ended).contains(&record.wall_ms);
+    match record.fact.about() {
+        (Some(id), _) => id == plan.id,
+        (None, Some(node)) => meanwhile && plan.nodes.contains_key(node),
+        (None, None) => {
+            let leads = matches!(
+                record.fact,
+                Fact::TermOpened { .. } | Fact::HandoffFailed { .. } | Fact::Alarm { .. }
+            );
+            meanwhile && leads
+        }
+    }
+}

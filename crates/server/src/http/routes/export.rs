@@ -1,0 +1,208 @@
+//! The whole journal of this member: sent as it is read, or checked against what the log says of its end.
+
+use std::pin::pin;
+use std::sync::Arc;
+
+use aegis_updates_api::journal;
+use aegis_updates_api::journal::{Place, Verified};
+use aegis_updates_api::member::{Consistency, Order, Reading};
+use aegis_updates_core::journal::fact::Fact;
+use aegis_updates_core::journal::record::Record;
+use aegis_updates_core::state_machine::state::JournalHead;
+use axum::body::Body;
+use axum::http::{HeaderValue, Response, header};
+use futures_util::stream::{self, Stream, TryStreamExt as _};
+
+use crate::control::service::Unavailable;
+use crate::http::call::Call;
+use crate::http::error::Problem;
+use crate::http::route::{Form, Named, Respond, routes};
+
+/// Records read at once.
+const PAGE: usize = 1_000;
+const LINES: &str = "application/x-ndjson";
+
+routes! {
+    GET "/journal/export" Viewer "Export the journal as one record per line, oldest first" export;
+    GET "/journal/verify" Viewer "Verify the hash chain of this member's journal" verify;
+}
+
+struct Lines(Body);
+
+impl Respond for Lines {
+    fn form() -> Form {
+        Form {
+            statuses: &[200],
+            kind: LINES,
+            body: Named::of::<journal::Record>(),
+            tagged: false,
+        }
+    }
+
+    fn respond(self) -> Response<Body> {
+        let mut response = Response::new(self.0);
+        let kind = HeaderValue::from_static(LINES);
+        response.headers_mut().insert(header::CONTENT_TYPE, kind);
+        response
+    }
+}
+
+/// The records of the entries from `first` up to and with `last`.
+pub fn pages(
+    call: &Call,
+    first: u64,
+    last: u64,
+) -> impl Stream<Item = Result<Vec<Arc<Record>>, Unavailable>> + use<> {
+    let api = Arc::clone(&call.api);
+    let before = first.checked_sub(1).map(|index| (index, u32::MAX));
+    stream::try_unfold(before, move |after| {
+        let api = Arc::clone(&api);
+        async move {
+            let mut page = api.core.journal(Order::Oldest, after, PAGE).await?;
+            page.retain(|record| record.index <= last);
+            let end = page.last().map(|record| (record.index, record.ordinal));
+            Ok(end.map(|end| (page, Some(end))))
+        }
+    })
+}
+
+/// Where the member stops meanwhile the connection breaks, so that half of it does not pass for the whole.
+async fn export(call: Call) -> Result<Lines, Problem> {
+    let last = call.read().await?.state.head.journal.last_index;
+    let lines = pages(&call, 0, last).map_ok(|page| {
+        let mut lines = Vec::new();
+        for record in page {
+            lines.extend(journal::Record::from(&*record).export_line().into_bytes());
+            lines.push(b'\n');
+        }
+        lines
+    });
+    let lines = lines.map_err(|unavailable| unavailable.to_string());
+    Ok(Lines(Body::from_stream(lines)))
+}
+
+async fn verify(call: Call) -> Result<Verified, Problem> {
+    loop {
+        let Reading { state, stale_ms } = call.read().await?;
+        let head = &state.head.journal;
+        let mut chain = Chain::default();
+        let mut pages = pin!(pages(&call, 0, head.last_index));
+        while let Some(page) = pages.try_next().await? {
+            page.into_iter().for_each(|record| chain.add(record));
+        }
+        // Else records went while they were read.
+        let now = call.api.core.read(Consistency::Local).await?.state;
+        if now.head.journal.pruned == head.pruned {
+            let broken = chain.broken(head);
+            return Ok(Verified {
+                node: call.api.core.identity().node,
+                intact: broken.is_none(),
+                broken,
+                records: chain.count,
+                chain: head.chain,
+                stale_ms,
+            });
+        }
+    }
+}
+
+#[derive(Default)]
+struct Chain {
+    count: u64,
+    first: Option<Arc<Record>>,
+    last: Option<Arc<Record>>,
+    /// The first one follows from nothing, or from what was pruned.
+    has_beginning: bool,
+    first_break: Option<Place>,
+}
+
+impl Chain {
+    fn add(&mut self, record: Arc<Record>) {
+        let first = self.first.get_or_insert_with(|| Arc::clone(&record));
+        let before = match &record.fact {
+            Fact::JournalPruned { chain, .. } => Some(*chain),
+            _ => (self.count == 0).then(|| JournalHead::default().chain),
+        };
+        self.has_beginning |= before.is_some_and(|before| first.link(&before) == first.chain);
+        let last = self.last.as_ref();
+        if last.is_some_and(|last| record.link(&last.chain) != record.chain) {
+            self.first_break.get_or_insert(place(&record));
+        }
+        self.count += 1;
+        self.last = Some(record);
+    }
+
+    fn broken(&self, head: &JournalHead) -> Option<String> {
+        let first = self.first.as_ref().filter(|_| !self.has_beginning);
+        if let Some(place) = first.map(|first| place(first)).or(self.first_break) {
+            return Some(format!(
+                "record {place} was modified, or an earlier record is missing"
+            ));
+        }
+        let none = JournalHead::default().chain;
+        let end = self.last.as_ref().map_or(none, |last| last.chain);
+        (end != head.chain).then(|| {
+            "the journal does not end with the chain hash recorded in the Raft log".to_owned()
+        })
+    }
+}
+
+const fn place(record: &Record) -> Place {
+    Place(record.index, record.ordinal)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Five records, of which the fourth says that the first was pruned.
+    fn journal() -> (Vec<Record>, JournalHead) {
+        let (mut records, mut head) = (Vec::<Record>::new(), JournalHead::default());
+        for index in 1..=5 {
+            let fact = match index {
+                4 => Fact::JournalPruned {
+                    through: 1,
+                    chain: records[0].chain,
+                },
+                _ => Fact::MembershipClosed { done: true },
+            };
+            let mut record = Record {
+                index,
+                ordinal: 0,
+                term: 1,
+                run_ms: 0,
+                wall_ms: 0,
+                actor: "token anna".to_owned(),
+                reason: None,
+                fact,
+                chain: head.chain,
+                stored_fact: None,
+            };
+            head.chain = record.link(&head.chain);
+            record.chain = head.chain;
+            records.push(record);
+        }
+        (records, head)
+    }
+
+    fn broken(spoil: impl Fn(&mut Vec<Record>)) -> String {
+        let ((mut records, head), mut chain) = (journal(), Chain::default());
+        spoil(&mut records);
+        records
+            .into_iter()
+            .for_each(|record| chain.add(Arc::new(record)));
+        chain.broken(&head).unwrap_or_default()
+    }
+
+    #[test]
+    fn whatever_is_changed_or_missing_is_found_but_not_what_was_pruned() {
+        assert_eq!(broken(|_| {}), "");
+        assert_eq!(broken(|all| drop(all.remove(0))), "");
+        assert!(broken(|all| drop(all.drain(..2))).starts_with("record 3.0"));
+        assert!(broken(|all| drop(all.remove(2))).starts_with("record 4.0"));
+        assert!(broken(|all| all[0].actor.clear()).starts_with("record 1.0"));
+        assert!(broken(|all| all[2].actor.clear()).starts_with("record 3.0"));
+        assert!(broken(|all| drop(all.pop())).contains("does not end"));
+        assert!(broken(Vec::clear).contains("does not end"));
+    }
+}

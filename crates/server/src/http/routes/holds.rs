@@ -1,0 +1,56 @@
+//! Rolls on hold: for an incident, a holiday.
+
+use aegis_updates_api::Done;
+use aegis_updates_api::cluster::{Held, Hold, Holds, LetGo};
+use aegis_updates_api::when::rfc3339;
+use aegis_updates_core::base::duration::Millis;
+use aegis_updates_core::journal::record::who;
+use aegis_updates_core::state_machine::commands::{HoldRolls, ReleaseHold};
+use aegis_updates_core::state_machine::held;
+
+use crate::http::call::{Call, clipped, duration, within};
+use crate::http::error::Problem;
+use crate::http::route::routes;
+
+/// What is still to hold after that is forgotten by then, and somebody says it again.
+const LONGEST: Millis = Millis::seconds(30 * 24 * 3_600);
+
+routes! {
+    GET "/holds" Viewer "List active holds with their owner, reason and expiry" list;
+    POST "/holds" Operator "Place a hold that blocks rolls for a limited time" hold;
+    POST "/holds/release" Operator "Release the caller's hold, or all holds" release;
+    DELETE "/holds/{hold}" Operator "Release one operator's hold" release_one;
+}
+
+async fn list(call: Call) -> Result<Holds, Problem> {
+    let reading = call.read().await?;
+    let holds = held::holds(&reading.state).map(|(by, hold)| Held {
+        id: who(by).to_owned(),
+        by: by.clone(),
+        reason: hold.reason.clone(),
+        until: rfc3339(hold.until_wall_ms),
+    });
+    Ok(Holds {
+        holds: holds.collect(),
+        stale_ms: reading.stale_ms,
+    })
+}
+
+async fn hold(call: Call, body: Hold) -> Result<Done, Problem> {
+    let ttl = within(duration(&body.ttl)?, LONGEST)?;
+    Ok(call.submit(HoldRolls { ttl_ms: ttl.0 }).await?.into())
+}
+
+async fn release(call: Call, body: LetGo) -> Result<Done, Problem> {
+    let (all, of) = (body.all, None);
+    Ok(call.submit(ReleaseHold { all, of }).await?.into())
+}
+
+/// One that is not there has ended, whoever else holds rolls.
+async fn release_one(call: Call) -> Result<Done, Problem> {
+    let of = Some(clipped(call.param("hold")));
+    match call.submit(ReleaseHold { all: false, of }).await {
+        Err(problem) if problem.body.code == "held_by_others" => Ok(Done { changed: false }),
+        released => Ok(released?.into()),
+    }
+}

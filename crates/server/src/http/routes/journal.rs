@@ -1,0 +1,244 @@
+//! The journal by pages, from this member's own store, in either order and only what is asked for.
+
+use std::sync::Arc;
+
+use aegis_updates_api::Done;
+use aegis_updates_api::journal::{Journal, Place, PruneJournal};
+use aegis_updates_api::member::Order;
+use aegis_updates_api::when::Moment;
+use aegis_updates_core::base::ids::{NodeName, PlanId};
+use aegis_updates_core::journal::fact::Fact;
+use aegis_updates_core::journal::family::Family;
+use aegis_updates_core::journal::record::{Record, is_by};
+use aegis_updates_core::state_machine::commands;
+use clap::ValueEnum as _;
+
+use crate::http::call::{Call, clipped};
+use crate::http::error::Problem;
+use crate::http::kind::Kind;
+use crate::http::parameters::JOURNAL;
+use crate::http::route::routes;
+
+/// Records that one request looks at where not all are wanted: about the work of one full page.
+const LOOKED_AT_MAX: usize = 2_000;
+
+routes! {
+    GET "/journal" Viewer "List journal records" list, query(JOURNAL);
+    POST "/journal/prune" Admin "Prune journal records that have been exported" prune;
+}
+
+async fn prune(call: Call, body: PruneJournal) -> Result<Done, Problem> {
+    let PruneJournal { chain } = body;
+    Ok(call.submit(commands::PruneJournal { chain }).await?.into())
+}
+
+/// What is wanted; all of it where nothing is said.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Wanted {
+    plan: Option<PlanId>,
+    family: Option<Family>,
+    node: Option<NodeName>,
+    /// A token's id, or the node on whose host somebody acted.
+    by: Option<NodeName>,
+    since_ms: Option<u64>,
+    until_ms: Option<u64>,
+    /// Each moment once, as people read it.
+    brief: bool,
+    /// Without the steps of single nodes, and who leads.
+    overview: bool,
+}
+
+/// `cursor` is the last place that the page before looked at.
+async fn list(call: Call) -> Result<Journal, Problem> {
+    let limit = call.query.limit()?;
+    let order = call.query.text("order").map(order).transpose()?;
+    let order = order.unwrap_or_default();
+    let after: Option<Place> = call.query.parsed("cursor", Kind::MalformedPlace)?;
+    let wanted = Wanted::of(&call)?;
+    let at_once = match wanted == Wanted::default() {
+        // One more tells whether anything is left.
+        true => limit + 1,
+        false => LOOKED_AT_MAX,
+    };
+    let from = after.map(|Place(index, ordinal)| (index, ordinal));
+    let found = call.api.core.journal(order, from, at_once).await?;
+    let may_go_on = found.len() == at_once;
+    let page = wanted.page(order, &found, limit, may_go_on);
+    Ok(Journal {
+        seen: page.seen.or(after),
+        ..page
+    })
+}
+
+pub fn family(call: &Call) -> Result<Option<Family>, Problem> {
+    let read = |text| {
+        Family::from_str(text, false).map_err(|_| {
+            Kind::MalformedParameter
+                .problem(format!("unknown event family `{}`", clipped(text)))
+                .help(format!("use one of {:?}", Family::value_variants()))
+        })
+    };
+    call.query.text("family").map(read).transpose()
+}
+
+fn order(text: &str) -> Result<Order, Problem> {
+    Order::from_str(text, false).map_err(|_| {
+        Kind::MalformedParameter
+            .problem(format!("unknown order `{}`", clipped(text)))
+            .help("use `oldest` or `newest`")
+    })
+}
+
+fn is_step(fact: &Fact) -> bool {
+    matches!(
+        fact,
+        Fact::Granted { .. }
+            | Fact::StepEntered { .. }
+            | Fact::Answered { .. }
+            | Fact::TermOpened { .. }
+    )
+}
+
+impl Wanted {
+    fn of(call: &Call) -> Result<Self, Problem> {
+        let now_ms = call.api.core.wall_ms();
+        let moment = |name| -> Result<Option<u64>, Problem> {
+            let moment: Option<Moment> = call.query.parsed(name, Kind::MalformedParameter)?;
+            Ok(moment.map(|moment| moment.wall_ms(now_ms)))
+        };
+        let brief: Option<bool> = call.query.parsed("brief", Kind::MalformedParameter)?;
+        let overview: Option<bool> = call.query.parsed("overview", Kind::MalformedParameter)?;
+        Ok(Self {
+            plan: call.query.parsed("plan", Kind::MalformedPlanId)?,
+            family: family(call)?,
+            node: call.query.parsed("node", Kind::MalformedName)?,
+            by: call.query.parsed("by", Kind::MalformedName)?,
+            since_ms: moment("since")?,
+            until_ms: moment("until")?,
+            brief: brief.unwrap_or_default(),
+            overview: overview.unwrap_or_default(),
+        })
+    }
+
+    fn includes(&self, record: &Record) -> bool {
+        let (plan, node) = record.fact.about();
+        self.plan.is_none_or(|wanted| plan == Some(wanted))
+            && self
+                .family
+                .is_none_or(|wanted| Family::of(&record.fact) == Some(wanted))
+            && self.node.as_ref().is_none_or(|wanted| node == Some(wanted))
+            && self
+                .by
+                .as_ref()
+                .is_none_or(|name| is_by(&record.actor, name.as_str()))
+            && self
+                .since_ms
+                .is_none_or(|since_ms| record.wall_ms >= since_ms)
+            && self
+                .until_ms
+                .is_none_or(|until_ms| record.wall_ms <= until_ms)
+            && !(self.brief && record.fact.sentence().is_none())
+            && !(self.overview && is_step(&record.fact))
+    }
+
+    /// True when nothing that is wanted comes after it in that order: the log's clock never goes back.
+    fn ends_before(&self, order: Order, record: &Record) -> bool {
+        match order {
+            Order::Newest => self
+                .since_ms
+                .is_some_and(|since_ms| record.wall_ms < since_ms),
+            Order::Oldest => self
+                .until_ms
+                .is_some_and(|until_ms| record.wall_ms > until_ms),
+        }
+    }
+
+    /// `may_go_on`: more may come after what was found.
+    fn page(&self, order: Order, found: &[Arc<Record>], limit: usize, may_go_on: bool) -> Journal {
+        let (mut records, mut seen, mut is_more) = (Vec::new(), None, may_go_on);
+        for record in found {
+            if self.ends_before(order, record) {
+                is_more = false;
+                break;
+            }
+            if self.includes(record) {
+                if records.len() == limit {
+                    is_more = true;
+                    break;
+                }
+                records.push((&**record).into());
+            }
+            seen = Some(Place(record.index, record.ordinal));
+        }
+        Journal {
+            records,
+            next_cursor: seen.filter(|_| is_more),
+            seen,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use aegis_updates_core::plans::spec::Kind;
+
+    use super::*;
+
+    /// One a second, each of another plan.
+    fn records(indexes: impl Iterator<Item = u64>) -> Vec<Arc<Record>> {
+        let record = |index| Record {
+            index,
+            ordinal: 0,
+            term: 1,
+            run_ms: 0,
+            wall_ms: index * 1_000,
+            actor: "token alice".to_owned(),
+            reason: None,
+            fact: Fact::PlanCreated {
+                plan: PlanId(index),
+                kind: Some(Kind::Rollback),
+                version: None,
+            },
+            chain: aegis_updates_core::base::digest::Digest::of(b""),
+            stored_fact: None,
+        };
+        indexes.map(record).map(Arc::new).collect()
+    }
+
+    fn told(page: &Journal) -> (Vec<u64>, Option<u64>) {
+        let indexes = page.records.iter().map(|record| record.index);
+        let next = page.next_cursor.map(|Place(index, _)| index);
+        (indexes.collect(), next)
+    }
+
+    #[test]
+    fn a_request_that_finds_nothing_in_its_share_says_where_to_go_on() {
+        let wanted = Wanted {
+            plan: Some(PlanId(3)),
+            ..Wanted::default()
+        };
+        let newest = records((11..=20).rev());
+        let page = wanted.page(Order::Newest, &newest, 5, true);
+        assert_eq!(told(&page), (Vec::new(), Some(11)));
+        let oldest = records(1..=10);
+        let page = wanted.page(Order::Oldest, &oldest, 5, false);
+        assert_eq!(told(&page), (vec![3], None));
+        assert_eq!(page.seen, Some(Place(10, 0)));
+    }
+
+    #[test]
+    fn a_page_ends_with_its_limit_or_with_the_time_that_is_asked_for() {
+        let wanted = Wanted {
+            since_ms: Some(4_000),
+            until_ms: Some(8_000),
+            ..Wanted::default()
+        };
+        let newest = records((1..=10).rev());
+        let page = wanted.page(Order::Newest, &newest, 3, true);
+        assert_eq!(told(&page), (vec![8, 7, 6], Some(6)));
+        let page = wanted.page(Order::Newest, &newest, 5, true);
+        assert_eq!(told(&page), (vec![8, 7, 6, 5, 4], None));
+        let page = wanted.page(Order::Oldest, &records(1..=10), 9, true);
+        assert_eq!(told(&page), (vec![4, 5, 6, 7, 8], None));
+    }
+}

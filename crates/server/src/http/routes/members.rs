@@ -1,0 +1,82 @@
+//! Members of the group: who they are, and the changes that only an administrator makes.
+
+use aegis_updates_api::Done;
+use aegis_updates_api::cluster::{Member, Members, Moved, Replace};
+use aegis_updates_core::base::ids::NodeName;
+use aegis_updates_core::state_machine::refusal::Refusal;
+
+use crate::control::service::MembershipAct;
+use crate::http::call::{Call, node_name};
+use crate::http::error::Problem;
+use crate::http::route::routes;
+
+routes! {
+    GET "/cluster/members" Viewer "List members" list;
+    POST "/cluster/replacements" Admin "Replace one member with another" replace;
+    DELETE "/cluster/members/{node}" Admin "Remove a member" remove;
+    POST "/cluster/members/{node}/address" Admin "Update the address that this member uses to reach another member" moved;
+    POST "/cluster/members/{node}/promote" Admin "Promote a learner to voter" promote;
+    POST "/cluster/members/{node}/demote" Admin "Demote a voter to learner" demote;
+}
+
+async fn list(call: Call) -> Result<Members, Problem> {
+    let reading = call.read().await?;
+    let state = &reading.state;
+    let leader = call.api.core.consensus().leader;
+    let hosts = call.hosts().await;
+    let nodes = state.nodes.values();
+    Ok(Members {
+        members: nodes
+            .map(|node| Member::of(node, &hosts, leader, state))
+            .collect(),
+        changing: state.head.membership.is_changing(),
+        version: state.head.version,
+        stale_ms: reading.stale_ms,
+    })
+}
+
+/// Works without a leader: it is what brings one back when every host has moved.
+async fn moved(call: Call, body: Moved) -> Result<Done, Problem> {
+    let node = call.node()?;
+    call.api.core.member_is_at(&node, &body.peer)?;
+    Ok(Done { changed: true })
+}
+
+/// The new one votes before the old one leaves, so that no vote is missing in between. Asked again it goes on where it
+/// was.
+async fn replace(call: Call, body: Replace) -> Result<Done, Problem> {
+    let (old, new) = (node_name(&body.old)?, node_name(&body.new)?);
+    let reading = call.read().await?;
+    let (state, voters) = (&reading.state, &reading.state.head.membership.voters);
+    let votes = |name| Ok::<_, Refusal>(voters.contains(&state.node(name)?.member));
+    let has_room = state.head.cluster.as_ref();
+    let has_room = has_room.is_some_and(|cluster| voters.len() < cluster.settings.voters_max);
+    // Without room the removal makes it, and the new one gets the vote by itself.
+    if votes(&old)? && !votes(&new)? && has_room {
+        change(&call, new, MembershipAct::Promote).await?;
+    }
+    change(&call, old, MembershipAct::Remove).await
+}
+
+async fn remove(call: Call) -> Result<Done, Problem> {
+    act(call, MembershipAct::Remove).await
+}
+
+async fn promote(call: Call) -> Result<Done, Problem> {
+    act(call, MembershipAct::Promote).await
+}
+
+async fn demote(call: Call) -> Result<Done, Problem> {
+    act(call, MembershipAct::Demote).await
+}
+
+async fn act(call: Call, act: MembershipAct) -> Result<Done, Problem> {
+    let node = call.node()?;
+    change(&call, node, act).await
+}
+
+async fn change(call: &Call, node: NodeName, act: MembershipAct) -> Result<Done, Problem> {
+    let (core, actor) = (&call.api.core, call.principal.clone());
+    let changed = core.change_member(actor, call.reason.clone(), node, act);
+    Ok(changed.await?.into())
+}

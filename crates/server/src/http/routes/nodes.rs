@@ -1,0 +1,118 @@
+//! Hosts: what the log knows of them, beside what the leader heard last; and the acts on one node.
+
+use aegis_updates_api::Done;
+use aegis_updates_api::member::Consistency;
+use aegis_updates_api::nodes::{
+    DatabaseLog, LabelNode, Node, Nodes, ReleaseSlot, ShownNode, Undrain,
+};
+use aegis_updates_api::plans::PlanWritten;
+use aegis_updates_core::state_machine::commands;
+use aegis_updates_core::state_machine::commands::{ArmNode, ClearDrift, UndrainNode};
+use aegis_updates_core::state_machine::state::Reply;
+
+use super::create::LONGEST_DRAIN;
+use super::seed::written;
+use crate::control::service::WriteError;
+use crate::http::call::{Call, duration, within};
+use crate::http::error::Problem;
+use crate::http::kind::Kind;
+use crate::http::parameters::LOG;
+use crate::http::route::routes;
+
+routes! {
+    GET "/nodes" Viewer "List nodes" list;
+    GET "/nodes/{node}" Viewer "Get a node" show;
+    GET "/nodes/{node}/logs" Operator "Get the last lines of a node's database log" logs, query(LOG);
+    POST "/nodes/{node}/arm" Operator "Arm an observe-only node so that plans can act on it" arm;
+    POST "/nodes/{node}/labels" Operator "Set or remove a node's labels" label;
+    POST "/nodes/{node}/clear" Operator "Accept changes made to a node outside aegis-updates (drift)" clear;
+    POST "/nodes/{node}/undrain" Operator "Return a drained node to rotation, now or after a delay" undrain;
+    POST "/nodes/{node}/release-slot" Operator "Release the slot held by an unreachable host" release_slot;
+}
+
+async fn list(call: Call) -> Result<Nodes, Problem> {
+    let reading = call.read().await?;
+    let hosts = call.hosts().await;
+    let nodes = reading.state.nodes.values();
+    Ok(Nodes {
+        nodes: nodes
+            .map(|node| Node::of(node, &hosts, &reading.state))
+            .collect(),
+        stale_ms: reading.stale_ms,
+    })
+}
+
+async fn show(call: Call) -> Result<ShownNode, Problem> {
+    let name = call.node()?;
+    let reading = call.read().await?;
+    let node = reading.state.node(&name)?;
+    let hosts = call.hosts().await;
+    Ok(ShownNode {
+        node: Node::of(node, &hosts, &reading.state),
+        stale_ms: reading.stale_ms,
+    })
+}
+
+/// Not for viewers, since a database may write anything there. It needs no quorum.
+async fn logs(call: Call) -> Result<DatabaseLog, Problem> {
+    let (name, limit, core) = (call.node()?, call.query.limit()?, &call.api.core);
+    let member = core
+        .read(Consistency::Local)
+        .await?
+        .state
+        .node(&name)?
+        .member;
+    let lines = core.database_log(member, limit).await;
+    let unread =
+        |why| Kind::NoLog.problem(format!("failed to read the database log of {name}: {why}"));
+    Ok(DatabaseLog {
+        lines: lines.map_err(unread)?,
+    })
+}
+
+async fn arm(call: Call) -> Result<Done, Problem> {
+    let node = call.node()?;
+    Ok(call.submit(ArmNode { node }).await?.into())
+}
+
+async fn label(call: Call, body: LabelNode) -> Result<Done, Problem> {
+    let (node, LabelNode { set, remove }) = (call.node()?, body);
+    let command = commands::LabelNode { node, set, remove };
+    Ok(call.submit(command).await?.into())
+}
+
+/// The plan that drains it ends when the node is back.
+async fn undrain(call: Call, body: Undrain) -> Result<PlanWritten, Problem> {
+    let node = call.node()?;
+    let after = body
+        .after
+        .as_deref()
+        .map(|text| within(duration(text)?, LONGEST_DRAIN));
+    let after_ms = after.transpose()?.unwrap_or_default().0;
+    let Reply::Plan { id, .. } = call.submit(UndrainNode { node, after_ms }).await? else {
+        return Err(WriteError::OutcomeUnknown.into());
+    };
+    Ok(written(&call, id).await)
+}
+
+/// Takes note that what somebody else did to this node is as it should be.
+async fn clear(call: Call) -> Result<Done, Problem> {
+    let node = call.node()?;
+    Ok(call.submit(ClearDrift { node }).await?.into())
+}
+
+async fn release_slot(call: Call, body: ReleaseSlot) -> Result<Done, Problem> {
+    let node = call.node()?;
+    let reason = call.reason.as_deref().unwrap_or_default();
+    if reason.trim().is_empty() {
+        let what = "a reason is required to release a slot without the host's confirmation";
+        return Err(Kind::ReasonRequired.problem(what));
+    }
+    let command = commands::ReleaseSlot {
+        node,
+        host_is_off: body.host_is_off,
+        // Whether the host was heard only the leader knows, and it fills it in.
+        heard: true,
+    };
+    Ok(call.submit(command).await?.into())
+}

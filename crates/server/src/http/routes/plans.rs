@@ -1,0 +1,157 @@
+//! Plans, read: list, one, its nodes, what it waits for, and the preview of one that does not exist yet.
+
+use aegis_updates_api::member::HostView;
+use aegis_updates_api::plan::{Plan, PlanStatus};
+use aegis_updates_api::plans::{
+    CreatePlan, ExplainedWait, Explanation, PlanNodes, Plans, Played, Preview, ShownPlan, Simulated,
+};
+use aegis_updates_core::base::ids::{NodeName, PlanId};
+use aegis_updates_core::decision::waiting::Wait;
+use aegis_updates_core::decision::{attention, waiting};
+use aegis_updates_core::dry_run;
+use aegis_updates_core::dry_run::Wrong;
+use aegis_updates_core::plans::plan;
+use aegis_updates_core::plans::plan::Status;
+use aegis_updates_core::state_machine::preference;
+use aegis_updates_host::files::off_runtime;
+
+use super::create::{self, Asked};
+use crate::control::service::Unavailable;
+use crate::http::call::{Call, clipped};
+use crate::http::error::{Problem, unavailable_code};
+use crate::http::kind::Kind;
+use crate::http::parameters::PLANS;
+use crate::http::route::{Tagged, routes};
+
+routes! {
+    POST "/plans/preview" Viewer "Preview a plan and report what would block it" preview;
+    POST "/plans/simulate" Operator "Simulate a plan against the current cluster state, with one failure per run" simulate;
+    GET "/plans" Viewer "List plans, newest first" list, query(PLANS);
+    GET "/plans/{id}" Viewer "Get a plan" show;
+    GET "/plans/{id}/explain" Viewer "Explain what a plan is waiting for" explain;
+    GET "/plans/{id}/nodes" Viewer "List a plan's nodes" nodes;
+}
+
+async fn preview(call: Call, body: CreatePlan) -> Result<Preview, Problem> {
+    let Asked { spec, .. } = create::asked(&call, body).await?;
+    let release = spec.release.clone();
+    let mut preview = call.api.core.preview(spec).await?;
+    let refused = preview.refused.take();
+    let refused = refused.map(|refusal| *Problem::from(refusal).body);
+    Ok(Preview::of(preview, release.as_ref(), refused))
+}
+
+/// By this member, whoever leads: it takes a few seconds of one core.
+async fn simulate(call: Call, body: CreatePlan) -> Result<Simulated, Problem> {
+    let Asked { spec, .. } = create::asked(&call, body).await?;
+    let state = call.read().await?.state;
+    if state.nodes.len() > dry_run::NODES_MAX {
+        let what = format!(
+            "simulation supports clusters of at most {} nodes",
+            dry_run::NODES_MAX
+        );
+        return Err(Kind::MalformedBody
+            .problem(what)
+            .help("run `aegis-updates plan preview VERSION` without `--simulate`"));
+    }
+    let hosts = call.api.core.hosts().await;
+    let health = |(name, host): (NodeName, HostView)| Some((name, host.sample?.healthy));
+    let healthy = hosts.into_iter().filter_map(health).collect();
+    let caution = preference::caution(&state, &spec);
+    let played = off_runtime(move || {
+        let play = |wrong| dry_run::play(&state, &healthy, &spec, wrong).map(Played::from);
+        Wrong::ALL
+            .into_iter()
+            .map(play)
+            .collect::<Result<Vec<_>, _>>()
+    });
+    let played = played.await?;
+    Ok(Simulated { played, caution })
+}
+
+/// Newest first; `cursor` is the last id of the page before.
+pub async fn list(call: Call) -> Result<Plans, Problem> {
+    let limit = call.query.limit()?;
+    let cursor: Option<PlanId> = call.query.parsed("cursor", Kind::MalformedPlanId)?;
+    let status = call.query.text("status").map(status).transpose()?;
+    let reading = call.read().await?;
+    let chosen = |plan: &&plan::Plan| {
+        cursor.is_none_or(|cursor| plan.id < cursor)
+            && status.is_none_or(|status| status == PlanStatus::from(&plan.status))
+    };
+    let mut plans = reading.state.plans.values().rev().filter(chosen);
+    let page: Vec<_> = plans
+        .by_ref()
+        .take(limit)
+        .map(|plan| Plan::of(plan, &reading.state))
+        .collect();
+    let more = plans.next().is_some();
+    Ok(Plans {
+        next_cursor: page.last().filter(|_| more).map(|plan| plan.id),
+        plans: page,
+        stale_ms: reading.stale_ms,
+    })
+}
+
+fn status(text: &str) -> Result<PlanStatus, Problem> {
+    serde_json::from_value(text.into()).map_err(|error| {
+        Kind::MalformedParameter
+            .problem(format!("unknown plan status `{}`", clipped(text)))
+            .help(error.to_string())
+    })
+}
+
+pub async fn show(call: Call) -> Result<Tagged<ShownPlan>, Problem> {
+    let id = call.plan()?;
+    let reading = call.read().await?;
+    let plan = reading.state.plan(id)?;
+    let body = ShownPlan {
+        plan: Plan::of(plan, &reading.state),
+        stale_ms: reading.stale_ms,
+    };
+    let revision = plan.revision;
+    Ok(Tagged { revision, body })
+}
+
+async fn nodes(call: Call) -> Result<PlanNodes, Problem> {
+    let ShownPlan { plan, stale_ms } = show(call).await?.body;
+    let nodes = plan.nodes;
+    Ok(PlanNodes { nodes, stale_ms })
+}
+
+async fn explain(call: Call) -> Result<Explanation, Problem> {
+    let id = call.plan()?;
+    let reading = call.read().await?;
+    let plan = reading.state.plan(id)?;
+    let waits = match &plan.status {
+        Status::Pending => vec![attention::pending(&reading.state, plan)],
+        status if status.is_final() => Vec::new(),
+        _ => {
+            let mut waits = live_waits(&call, reading.stale_ms.is_some()).await?;
+            waits.retain(|wait| wait.plan.is_none_or(|plan| plan == id));
+            waits
+        }
+    };
+    let run_ms = reading.state.run_ms();
+    let waits = waits.into_iter();
+    Ok(Explanation {
+        plan: id,
+        status: PlanStatus::from(&plan.status),
+        detail: plan.detail.clone(),
+        waits: waits.map(|wait| ExplainedWait::new(wait, run_ms)).collect(),
+        stale_ms: reading.stale_ms,
+    })
+}
+
+async fn live_waits(call: &Call, is_local: bool) -> Result<Vec<Wait>, Problem> {
+    let asked = call.in_time(call.api.core.explain()).await;
+    match asked.unwrap_or(Err(Unavailable::QuorumLost)) {
+        Ok(waits) => Ok(waits),
+        // Whoever asked for local answers gets one: that nobody decides is what the plan waits for.
+        Err(unavailable) if is_local => {
+            let code = unavailable_code(unavailable);
+            Ok(vec![waiting::no_leader(code, &unavailable.to_string())])
+        }
+        Err(unavailable) => Err(unavailable.into()),
+    }
+}

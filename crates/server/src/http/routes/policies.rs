@@ -1,0 +1,57 @@
+//! What the cluster does about releases without being asked. A scope's own say is part of the scope.
+
+use aegis_updates_api::Done;
+use aegis_updates_api::policies::{ActivationPolicy, Evaluate, ShownPolicy};
+use aegis_updates_api::releases::Activation;
+use aegis_updates_core::state_machine::approvals;
+use aegis_updates_core::state_machine::commands::ScheduleRolls;
+use aegis_updates_core::state_machine::refusal::Refusal;
+
+use super::brought::release_version;
+use super::releases;
+use crate::http::call::Call;
+use crate::http::error::Problem;
+use crate::http::kind::Kind;
+use crate::http::route::routes;
+
+routes! {
+    GET "/policies/activation/cluster" Viewer "Get the policy for allowed releases and automatic rolls" show;
+    PUT "/policies/activation/cluster" Admin "Set the policy for automatic rolls" set;
+    POST "/policies/evaluate" Viewer "Check whether a release would be rolled automatically now, and list the reasons if not" evaluate;
+}
+
+async fn show(call: Call) -> Result<ShownPolicy, Problem> {
+    let reading = call.read().await?;
+    let state = &reading.state;
+    let repository = state.repositories.get(&());
+    let activation = repository.map(|repository| ActivationPolicy {
+        window: repository.window.clone(),
+        cohorts: repository.cohorts.clone(),
+    });
+    let cluster = state.head.cluster.as_ref();
+    let url_allow = cluster.map(|cluster| cluster.settings.url_allow.clone());
+    Ok(ShownPolicy {
+        activation: activation.unwrap_or_default(),
+        repository: repository.map(|repository| repository.url.clone()),
+        approvals: approvals::needed(state),
+        url_allow: url_allow.unwrap_or_default(),
+        stale_ms: reading.stale_ms,
+    })
+}
+
+async fn set(call: Call, body: ActivationPolicy) -> Result<Done, Problem> {
+    let ActivationPolicy { window, cohorts } = body;
+    Ok(call.submit(ScheduleRolls { window, cohorts }).await?.into())
+}
+
+async fn evaluate(call: Call, body: Evaluate) -> Result<Activation, Problem> {
+    let version = release_version(&body.version)?.to_string();
+    let known = releases::list(call).await?;
+    known.url.as_ref().ok_or(Refusal::NoRepository)?;
+    let unknown = || {
+        Kind::ReleaseRefused
+            .problem(format!("{version} is not a signed release"))
+            .help("run `aegis-updates release list` to see the signed releases")
+    };
+    Ok(known.find(&version).ok_or_else(unknown)?.activation)
+}

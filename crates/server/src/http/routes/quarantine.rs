@@ -1,0 +1,85 @@
+//! Releases that no plan brings to a node: by what was seen of them, or by somebody's word.
+
+use aegis_updates_api::Done;
+use aegis_updates_api::releases::{Quarantine, Quarantined};
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::plans::version;
+use aegis_updates_core::releases::repository::Metadata;
+use aegis_updates_core::state_machine::commands::{LiftQuarantine, QuarantineRelease};
+use aegis_updates_core::state_machine::state::State;
+
+use crate::http::call::{Call, clipped};
+use crate::http::error::Problem;
+use crate::http::kind::Kind;
+use crate::http::parameters::READ;
+use crate::http::route::routes;
+
+routes! {
+    GET "/quarantine" Viewer "List quarantined releases" list, query(READ);
+    POST "/quarantine/{release}" Operator "Quarantine a release so that it cannot be rolled" put;
+    DELETE "/quarantine/{release}" Operator "Remove a release from quarantine" lift;
+}
+
+async fn list(call: Call) -> Result<Quarantine, Problem> {
+    let reading = call.read().await?;
+    let releases = reading.state.quarantine.values();
+    Ok(Quarantine {
+        releases: releases.map(Quarantined::of).collect(),
+    })
+}
+
+async fn put(call: Call) -> Result<Done, Problem> {
+    let (sha256, version) = named(&call).await?;
+    let command = QuarantineRelease { sha256, version };
+    Ok(call.submit(command).await?.into())
+}
+
+async fn lift(call: Call) -> Result<Done, Problem> {
+    let (sha256, _) = named(&call).await?;
+    Ok(call.submit(LiftQuarantine { sha256 }).await?.into())
+}
+
+/// By its version or its digest. Either way somebody reads later why it was done.
+async fn named(call: &Call) -> Result<(Digest, String), Problem> {
+    let reason = call.reason.as_deref().unwrap_or_default();
+    if reason.trim().is_empty() {
+        let what = "a reason is required to quarantine or unquarantine a release";
+        return Err(Kind::ReasonRequired.problem(what));
+    }
+    let text = call.param("release");
+    let reading = call.read().await?;
+    let mut known = known(&reading.state);
+    let found =
+        known.find(|(sha256, version)| sha256.to_string() == text || version::same(version, text));
+    found.ok_or_else(|| {
+        let what = format!("release `{}` is not known to this cluster", clipped(text));
+        Kind::UnknownRelease.problem(what)
+    })
+}
+
+/// What is in quarantine, then the releases of plans, the newest first, then what runs, then what is signed.
+fn known(state: &State) -> impl Iterator<Item = (Digest, String)> {
+    let kept = state.quarantine.values();
+    let kept = kept.map(|row| (row.sha256, row.version.clone()));
+    let plans = state.plans.values().rev();
+    let releases = plans.filter_map(|plan| plan.release.as_ref());
+    let planned = releases.map(|release| (release.sha256, release.version.to_string()));
+    let running = state.nodes.values().filter_map(|node| {
+        let database = &node.database;
+        Some((database.digest?, database.version.clone()?))
+    });
+    let signed = state.repositories.values().flat_map(|repository| {
+        let Metadata {
+            offers, disputed, ..
+        } = &repository.metadata;
+        let offers = offers
+            .iter()
+            .map(|release| (release.sha256, release.version.to_string()));
+        offers.chain(
+            disputed
+                .iter()
+                .map(|(sha256, dispute)| (*sha256, dispute.version.clone())),
+        )
+    });
+    kept.chain(planned).chain(running).chain(signed)
+}

@@ -1,0 +1,76 @@
+//! What people decided in this cluster, for its backup, and for a new cluster that takes it over.
+
+use aegis_updates_api::Done;
+use aegis_updates_api::records::{Records, Restore, Row};
+use aegis_updates_api::when::rfc3339;
+use aegis_updates_core::snapshots::{Snapshot, Status};
+use aegis_updates_core::state_machine::commands::RestoreRecords;
+use aegis_updates_core::state_machine::refusal::Refusal;
+use aegis_updates_core::state_machine::{image, records};
+
+use crate::http::call::Call;
+use crate::http::error::Problem;
+use crate::http::parameters::READ;
+use crate::http::route::routes;
+
+routes! {
+    GET "/records" Admin "Export the cluster state for a backup" get, query(READ);
+    POST "/records" Admin "Restore a cluster-state backup (only into a new cluster)" restore;
+}
+
+async fn get(call: Call) -> Result<Records, Problem> {
+    let now = call.read().await?.state;
+    // As they were when the newest snapshot was taken, unless this member was away then.
+    let fenced = call.api.core.fenced();
+    let then = fenced.filter(|(id, _)| now.snapshots.keys().next_back() == Some(id));
+    let state = then.map_or_else(|| now.clone(), |(_, state)| state);
+    let unread = |detail| Refusal::Internal { detail };
+    let rows = records::rows(&state).map_err(unread)?;
+    let digest = image::digest_of(rows.clone());
+    let is_of = |snapshot: &&Snapshot| matches!(snapshot.status, Status::Committed { digest: of_it, .. } if of_it == digest);
+    let newest = now.snapshots.values().next_back();
+    let row = |(key, value): (Vec<u8>, Vec<u8>)| Row {
+        key: String::from_utf8_lossy(&key).into_owned(),
+        value: value.into(),
+    };
+    let cluster = state.head.cluster.as_ref();
+    Ok(Records {
+        cluster: cluster.map_or_else(String::new, |cluster| cluster.id.clone()),
+        at: rfc3339(state.head.clock.wall_ms),
+        snapshot: newest.filter(is_of).map(|snapshot| snapshot.id),
+        epoch: now.head.snapshot_epoch,
+        rows: rows.into_iter().map(row).collect(),
+    })
+}
+
+async fn restore(call: Call, body: Restore) -> Result<Done, Problem> {
+    check_version(&call, &body).await?;
+    let rows = body.rows.into_iter().map(|row| (row.key, row.value));
+    let command = RestoreRecords {
+        cluster: body.cluster,
+        epoch: body.epoch,
+        rows: rows.collect(),
+    };
+    Ok(call.submit(command).await?.into())
+}
+
+/// Rejects a backup from a newer cluster version, whose rows may have fields that a member drops.
+///
+/// The check is not part of applying the entry: older members would skip it and diverge.
+async fn check_version(call: &Call, backup: &Restore) -> Result<(), Problem> {
+    let rows = backup.rows.iter();
+    let rows = rows.map(|row| (row.key.as_str(), row.value.as_bytes()));
+    let Some(written) = records::cluster_version(rows) else {
+        return Ok(());
+    };
+    let current = call.read().await?.state.head.version;
+    if written <= current {
+        return Ok(());
+    }
+    let help = format!(
+        "the backup is from a cluster at version {written}: upgrade aegis-updates on every member, \
+         run `aegis-updates cluster finalize`, and restore again"
+    );
+    let asked = written;
+    Err(Problem::from(Refusal::ClusterVersion { asked, current }).help(help))
+}

@@ -1,0 +1,249 @@
+//! Signed releases: the repository that is trusted, and what it has.
+
+use std::collections::BTreeSet;
+
+use aegis_updates_api::Done;
+use aegis_updates_api::member::Reading;
+use aegis_updates_api::releases::{ImportMetadata, Release, Releases, TrustRepository, Upload};
+use aegis_updates_api::when::rfc3339;
+use aegis_updates_core::base::ids::NodeName;
+use aegis_updates_core::decision::unattended;
+use aegis_updates_core::plans::origins::archive_at;
+use aegis_updates_core::policy::{Decision, Reason};
+use aegis_updates_core::releases::repository::{Metadata, Repository};
+use aegis_updates_core::state_machine::commands;
+use aegis_updates_core::state_machine::commands::KeepMetadata;
+use aegis_updates_core::state_machine::commands::release::roll_newest;
+use aegis_updates_core::state_machine::refusal::Refusal;
+use aegis_updates_core::state_machine::state::State;
+use aegis_updates_host::trust;
+use aegis_updates_host::trust::{Listed, Read};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::brought::release_version;
+use crate::control::service::Source;
+use crate::http::call::Call;
+use crate::http::error::Problem;
+use crate::http::kind::Kind;
+use crate::http::parameters::READ;
+use crate::http::route::routes;
+
+const PRODUCT: &str = "aegis-server";
+
+routes! {
+    GET "/releases" Viewer "List signed and uploaded releases" list, query(READ);
+    GET "/releases/{release}" Viewer "Get a signed release, preferring the build for this member's platform" show;
+    GET "/roots" Viewer "Get the trusted release repository and its root" roots;
+    POST "/roots" Admin "Trust a release repository" trust;
+    POST "/releases" Admin "Import the trusted repository's signed metadata: releases, certificates and revocations" import;
+}
+
+/// The trusted release repository. Its fields are null if no repository is trusted.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+struct Roots {
+    url: Option<String>,
+    product: Option<String>,
+    /// The contents of the pinned `root.json`.
+    pinned: Option<String>,
+    /// The version of the newest root that chains from the pinned one.
+    version: Option<u64>,
+    stale_ms: Option<u64>,
+}
+
+async fn roots(call: Call) -> Result<Roots, Problem> {
+    let Reading { state, stale_ms } = call.read().await?;
+    let known = state.repositories.get(&());
+    Ok(Roots {
+        url: known.map(|known| known.url.clone()),
+        product: known.map(|known| known.product.clone()),
+        pinned: known.map(|known| known.root.clone()),
+        version: known.map(|known| known.metadata.versions.root),
+        stale_ms,
+    })
+}
+
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+struct ShownRelease {
+    release: Release,
+}
+
+async fn show(call: Call) -> Result<ShownRelease, Problem> {
+    let version = release_version(call.param("release"))?.to_string();
+    let release = list(call).await?.find(&version);
+    let unknown = || Kind::NoSuchRelease.problem(format!("{version} is not a signed release"));
+    Ok(ShownRelease {
+        release: release.ok_or_else(unknown)?,
+    })
+}
+
+pub async fn list(call: Call) -> Result<Releases, Problem> {
+    let reading = call.read().await?;
+    let uploads = reading.state.uploads.values().rev().map(|upload| Upload {
+        version: upload.release.version.to_string(),
+        sha256: upload.release.sha256,
+    });
+    let uploads = uploads.collect();
+    let Some(repository) = reading.state.repositories.get(&()).cloned() else {
+        return Ok(Releases {
+            uploads,
+            ..Releases::default()
+        });
+    };
+    let (read, unreachable) = newest(&call, repository.clone()).await?;
+    let repository = Repository {
+        metadata: read.metadata.clone(),
+        ..repository
+    };
+    let (state, hosts) = (&reading.state, call.hosts().await);
+    let sample = |name: &NodeName| hosts.get(name)?.sample.as_ref();
+    let unwell: Vec<Reason> = unattended::unwell(state, sample).collect();
+    let releases = read.releases.iter().map(|listed| {
+        let mut reasons = roll_newest::reasons(state, &repository, &listed.release());
+        reasons.extend(unwell.iter().cloned());
+        shown(&read, listed, state, reasons)
+    });
+    Ok(Releases {
+        releases: releases.collect(),
+        url: Some(repository.url),
+        product: Some(repository.product),
+        window: repository.window,
+        cohorts: repository.cohorts,
+        expires_at: rfc3339(read.expires_wall_ms),
+        unreachable,
+        uploads,
+    })
+}
+
+/// `reasons`: what the cluster has against rolling it by itself. Those of this host are added.
+fn shown(read: &Read, listed: &Listed, state: &State, mut reasons: Vec<Reason>) -> Release {
+    let refused = read
+        .may_begin(listed, running(state))
+        .and_then(|()| running(state).try_for_each(|running| listed.may_follow(running)))
+        .err();
+    if let Some(error) = &refused {
+        let (code, detail) = (error.code(), error.to_string());
+        reasons.retain(|reason| reason.code() != code && *reason != Reason::NotNewest);
+        reasons.insert(0, Reason::Refused { code, detail });
+    }
+    let runs = state.nodes.values();
+    let runs = runs.filter(|node| node.database.digest == Some(listed.sha256));
+    Release {
+        version: listed.manifest.version.to_string(),
+        platform: listed.manifest.platform.clone(),
+        sha256: listed.sha256,
+        file_sha256: archive_at(&listed.url).unwrap_or(listed.sha256),
+        size_bytes: listed.size,
+        notes: listed.manifest.notes.clone(),
+        cohort: listed.manifest.cohort.clone(),
+        not_before: listed.manifest.not_before.clone(),
+        not_for_us: refused.map(|error| error.to_string()).or_else(|| {
+            state
+                .quarantine
+                .get(&listed.sha256)
+                .map(ToString::to_string)
+        }),
+        runs_on: runs.map(|node| node.name.clone()).collect(),
+        provenance: listed.manifest.provenance.clone(),
+        builders: listed.builders.clone().unwrap_or_default(),
+        upgrades_from: listed
+            .manifest
+            .upgrades_from
+            .as_ref()
+            .map(ToString::to_string),
+        back_up_data: listed.manifest.back_up_data,
+        hard_fork: listed.manifest.hard_fork,
+        irreversible: listed.manifest.irreversible,
+        activation: Decision::from(reasons).into(),
+    }
+}
+
+/// The versions that the nodes' databases say.
+pub fn running(state: &State) -> impl Iterator<Item = &str> {
+    let nodes = state.nodes.values();
+    nodes.filter_map(|node| node.database.version.as_deref())
+}
+
+/// What the repository says now; where it is not reached, what the log kept of it, and why.
+pub async fn newest(call: &Call, known: Repository) -> Result<(Read, Option<String>), Problem> {
+    let core = &call.api.core;
+    match core.read_repository(known.clone(), Source::Origin).await {
+        Ok(read) => Ok((read, None)),
+        Err(why) => match core.read_repository(known, Source::Log).await {
+            Ok(read) => Ok((read, Some(why.to_string()))),
+            Err(_) => Err(why.into()),
+        },
+    }
+}
+
+/// It is read from that root on before anybody else hears of it.
+async fn trust(call: Call, body: TrustRepository) -> Result<Done, Problem> {
+    let repository = Repository {
+        url: body.url,
+        product: body.product.unwrap_or_else(|| PRODUCT.to_owned()),
+        root: body.root,
+        metadata: Metadata {
+            files: body.files,
+            ..Metadata::default()
+        },
+        window: None,
+        cohorts: BTreeSet::new(),
+    };
+    let from = match repository.metadata.files.is_empty() {
+        true => Source::Origin,
+        false => Source::Log,
+    };
+    let read = call.api.core.read_repository(repository.clone(), from);
+    let read = read.await?;
+    let repository = Repository {
+        metadata: read.metadata,
+        ..repository
+    };
+    Ok(call
+        .submit(commands::TrustRepository { repository })
+        .await?
+        .into())
+}
+
+/// For clusters that reach no repository: it is judged like any other metadata, here and on every host.
+async fn import(call: Call, body: ImportMetadata) -> Result<Done, Problem> {
+    let known = call.read().await?.state.repositories.get(&()).cloned();
+    let mut known = known.ok_or(Refusal::NoRepository)?;
+    known.metadata.files = body.files;
+    let read = call.api.core.read_repository(known, Source::Log);
+    let metadata = read.await?.metadata;
+    Ok(call.submit(KeepMetadata { metadata }).await?.into())
+}
+
+/// By the code of the rule that was broken.
+impl From<trust::Error> for Problem {
+    fn from(error: trust::Error) -> Self {
+        use trust::Error as Met;
+        let what = error.to_string();
+        let mut problem = match &error {
+            Met::Superseded { by, .. } => Kind::ReleaseRefused
+                .problem(what)
+                .help(format!("run `aegis-updates roll {by}` instead")),
+            Met::Uncertified { version, .. } => {
+                let asked = "each host's certificate requirements are under [origins] in its config.toml";
+                let help = format!("run `aegis-updates release show {version}` for details; {asked}");
+                Kind::ReleaseRefused.problem(what).help(help)
+            }
+            Met::Unread(_) | Met::Builders(_) | Met::Verifiers(_) => Kind::UntrustedRepository
+                .problem(what)
+                .help("correct the [origins] settings, or the files they refer to, in that host's config.toml"),
+            Met::Unsigned { .. }
+            | Met::OtherVersion { .. }
+            | Met::Revoked { .. }
+            | Met::TooFar { .. }
+            | Met::OtherPlatform { .. } => Kind::ReleaseRefused.problem(what),
+            Met::Kept(_)
+            | Met::NoRepository
+            | Met::OtherRoot { .. }
+            | Met::Untrusted { .. }
+            | Met::Expired { .. } => Kind::UntrustedRepository.problem(what),
+        };
+        problem.body.code = error.code().to_owned();
+        problem
+    }
+}

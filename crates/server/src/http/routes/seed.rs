@@ -1,0 +1,139 @@
+//! The first seed's five endpoints, in its shape: `success`, `plan` or `plans`, `error`.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use aegis_updates_api::member::Consistency;
+use aegis_updates_api::nodes::{NodeVersion, Versions};
+use aegis_updates_api::plan::Plan;
+use aegis_updates_api::plans::{CreatePlan, Execute, PlanWritten, Written};
+use aegis_updates_core::base::ids::PlanId;
+use aegis_updates_core::plans::plan::Status;
+use aegis_updates_core::state_machine::commands::{ExecutePlan, KeepMetadata};
+use aegis_updates_core::state_machine::state::Reply;
+use tokio::time::{Instant, timeout_at};
+
+use super::create::{self, Asked};
+use super::executed::Executed;
+use super::plans;
+use crate::control::service::WriteError;
+use crate::http::api::WAIT_MAX;
+use crate::http::call::{Call, Query, duration, plan_id};
+use crate::http::error::Problem;
+use crate::http::parameters::{PLANS, WAIT};
+use crate::http::route::{New, routes};
+
+routes! {
+    GET "/version" Viewer "Get the version that each node runs" version;
+    POST "/plan" Operator "Create a plan" create;
+    POST "/execute" Operator "Execute a plan" execute, query(WAIT), revised();
+    GET "/status/{id}" Viewer "Get a plan (alias of /plans/{id})" plans::show;
+    GET "/history" Viewer "List plans (alias of /plans)" plans::list, query(PLANS);
+}
+
+async fn version(call: Call) -> Result<Versions, Problem> {
+    let reading = call.read().await?;
+    let hosts = call.hosts().await;
+    let nodes = reading.state.nodes.values();
+    let nodes: Vec<_> = nodes.map(|node| NodeVersion::of(node, &hosts)).collect();
+    let different: BTreeSet<_> = nodes
+        .iter()
+        .map(|node| (&node.version, node.binary_hash))
+        .collect();
+    let node = call.api.core.identity().node;
+    let own = nodes.iter().find(|known| known.name == node);
+    Ok(Versions {
+        updater_version: env!("CARGO_PKG_VERSION").to_owned(),
+        version: own.and_then(|own| own.version.clone()),
+        node_id: Some(node.clone()),
+        node_name: Some(node.clone()),
+        node,
+        agree: different.len() <= 1,
+        nodes,
+        stale_ms: reading.stale_ms,
+    })
+}
+
+async fn create(call: Call, body: CreatePlan) -> Result<New<201, PlanWritten>, Problem> {
+    let id = created(&call, create::asked(&call, body).await?).await?;
+    let body = written(&call, id).await;
+    Ok(New { is_new: true, body })
+}
+
+pub async fn created(call: &Call, Asked { spec, metadata }: Asked) -> Result<PlanId, Problem> {
+    if let Some(metadata) = metadata {
+        call.submit_beside(KeepMetadata { metadata }).await?;
+    }
+    let Reply::Plan { id, .. } = call.submit(spec).await? else {
+        // No creation is answered otherwise; what was appended is not known here.
+        return Err(WriteError::OutcomeUnknown.into());
+    };
+    Ok(id)
+}
+
+async fn execute(call: Call, body: Execute) -> Result<New<202, Executed>, Problem> {
+    let wait = wait(&call.query)?;
+    let plan = plan_id(&body.plan_id)?;
+    let revision = body.revision.or(call.if_match()?);
+    let reply = call
+        .submit(ExecutePlan {
+            plan,
+            revision,
+            basis: body.basis,
+        })
+        .await?;
+    let is_settled = match wait {
+        Some(limit) => settled(&call, plan, limit).await?,
+        None => false,
+    };
+    Ok(New {
+        is_new: reply != Reply::Unchanged && !is_settled,
+        body: Executed {
+            written: written(&call, plan).await,
+            has_waited: is_settled,
+        },
+    })
+}
+
+/// The plan as it is after the write, from a state that includes it. The write is committed: that the plan cannot
+/// be shown at this moment is no failure of it.
+pub async fn written(call: &Call, id: PlanId) -> PlanWritten {
+    let shown = call.read_back().await.ok().and_then(|(reading, _)| {
+        let plan = reading.state.plans.get(&id)?;
+        Some(Written::Whole(Box::new(Plan::of(plan, &reading.state))))
+    });
+    let plan = shown.unwrap_or(Written::Named { id });
+    PlanWritten { plan }
+}
+
+/// `?wait=30s`, or `?wait=true` for as long as it takes.
+fn wait(query: &Query) -> Result<Option<Duration>, Problem> {
+    match query.text("wait") {
+        None | Some("false") => Ok(None),
+        Some("true" | "") => Ok(Some(WAIT_MAX)),
+        Some(text) => Ok(Some(duration(text)?.as_duration().min(WAIT_MAX))),
+    }
+}
+
+/// Waits until the plan is final or needs somebody; false when that took too long.
+async fn settled(call: &Call, plan: PlanId, limit: Duration) -> Result<bool, Problem> {
+    let end = Instant::now() + limit;
+    let mut applied = call.api.core.applied();
+    loop {
+        if rests(call, plan).await? {
+            return Ok(true);
+        }
+        match timeout_at(end, applied.changed()).await {
+            Ok(Ok(())) => {}
+            Ok(Err(_)) | Err(_) => return Ok(false),
+        }
+    }
+}
+
+/// This member may be behind what the leader just committed: a state without the plan, or with the plan still
+/// pending, is no answer. The state is let go of at once: one that is held while waiting is copied by the next entry.
+async fn rests(call: &Call, plan: PlanId) -> Result<bool, Problem> {
+    let reading = call.api.core.read(Consistency::Local).await?;
+    let status = reading.state.plans.get(&plan).map(|plan| &plan.status);
+    Ok(status.is_some_and(|status| status.is_final() || matches!(status, Status::Paused { .. })))
+}

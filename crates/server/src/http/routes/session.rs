@@ -1,0 +1,181 @@
+//! A browser's sign-in: its token is exchanged for a random secret, in a cookie that no script can read and no other site
+//! can use. Only this daemon knows that secret, and forgets it at sign-out.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use aegis_updates_api::{Done, PREFIX, random};
+use aegis_updates_core::base::digest::Digest;
+use axum::body::Body;
+use axum::http::{HeaderMap, HeaderValue, Response, header};
+
+use crate::http::call::Call;
+use crate::http::error::Problem;
+use crate::http::kind::Kind;
+use crate::http::middleware::auth;
+use crate::http::route::{Form, Respond, routes};
+
+/// As long as a day's work; the token may end before.
+const LASTS_S: u64 = 12 * 3_600;
+/// A whole team may share a token. Beyond this, its oldest session ends.
+const OF_ONE_TOKEN_MAX: usize = 256;
+/// No other site's page can send it, unless we said that it may.
+const BY_PAGE: &str = "x-aegis-updates";
+
+routes! {
+    POST "/session" Viewer "Exchange the request's token for a browser session cookie" sign_in, query(&[]);
+    DELETE "/session" Viewer "End the browser session" sign_out, query(&[]);
+}
+
+/// Who is signed in at this daemon, the oldest first.
+#[derive(Default)]
+pub struct Sessions(Mutex<Vec<Open>>);
+
+/// Of both secrets only the hash is kept.
+struct Open {
+    cookie: Digest,
+    token: Digest,
+    ends_wall_ms: u64,
+}
+
+struct Session {
+    cookie: String,
+}
+
+impl Sessions {
+    /// The hash of the token for which this cookie was given.
+    pub fn token(&self, cookie: &Digest, wall_ms: u64) -> Option<Digest> {
+        let all = self.all();
+        let found = all.iter().find(|open| open.cookie == *cookie)?;
+        (wall_ms < found.ends_wall_ms).then_some(found.token)
+    }
+
+    fn open(&self, cookie: Digest, token: Digest, wall_ms: u64) {
+        let mut all = self.all();
+        all.retain(|open| wall_ms < open.ends_wall_ms);
+        let is_same = |open: &Open| open.token == token;
+        if all.iter().filter(|open| is_same(open)).count() >= OF_ONE_TOKEN_MAX
+            && let Some(oldest) = all.iter().position(is_same)
+        {
+            all.remove(oldest);
+        }
+        all.push(Open {
+            cookie,
+            token,
+            ends_wall_ms: wall_ms.saturating_add(LASTS_S * 1_000),
+        });
+    }
+
+    fn end(&self, cookie: Option<Digest>) {
+        self.all().retain(|open| Some(open.cookie) != cookie);
+    }
+
+    fn all(&self) -> MutexGuard<'_, Vec<Open>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+async fn sign_in(call: Call) -> Result<Session, Problem> {
+    let (api, headers) = (&call.api, &call.headers);
+    api.names.check(headers)?;
+    let missing = || Kind::Unauthorized.problem("the request has no token");
+    let token = auth::bearer(headers)?.ok_or_else(missing)?;
+    let secret = random::hexadecimal::<32>();
+    // The browser is about to forget the one before.
+    api.sessions.end(sent(headers));
+    let hash = Digest::of(secret.as_bytes());
+    api.sessions.open(hash, token.hash(), api.core.wall_ms());
+    let mut cookie = cookie(headers, &secret, LASTS_S);
+    // Cookies know no schemes: without this it would go to whatever answers plaintext on this host.
+    let origin = said(headers, header::ORIGIN.as_str());
+    if origin.is_some_and(|origin| origin.starts_with("https://")) {
+        cookie.push_str("; Secure");
+    }
+    Ok(Session { cookie })
+}
+
+async fn sign_out(call: Call) -> Result<Session, Problem> {
+    call.api.sessions.end(sent(&call.headers));
+    let cookie = cookie(&call.headers, "", 0);
+    Ok(Session { cookie })
+}
+
+fn cookie(headers: &HeaderMap, value: &str, lasts_s: u64) -> String {
+    let name = name(headers);
+    format!("{name}={value}; Path={PREFIX}; Max-Age={lasts_s}; HttpOnly; SameSite=Strict")
+}
+
+/// Cookies know no ports, and tunnels to two daemons differ in nothing else.
+fn name(headers: &HeaderMap) -> String {
+    let host = said(headers, header::HOST.as_str());
+    match host.and_then(|host| host.rsplit_once(':')?.1.parse::<u16>().ok()) {
+        Some(port) => format!("aegis-updates-{port}"),
+        None => "aegis-updates".to_owned(),
+    }
+}
+
+/// The hash of the cookie that came with a request.
+fn sent(headers: &HeaderMap) -> Option<Digest> {
+    let ours = name(headers);
+    let lines = headers.get_all(header::COOKIE).into_iter();
+    let cookies = lines.filter_map(|line| line.to_str().ok());
+    let cookies = cookies.flat_map(|line| line.split(';'));
+    let mut pairs = cookies.filter_map(|pair| pair.trim().split_once('='));
+    let (_, value) = pairs.find(|(name, _)| *name == ours)?;
+    Some(Digest::of(value.as_bytes()))
+}
+
+/// The hash of the cookie on which a request rests. One that has a token rests on that.
+pub fn of(headers: &HeaderMap) -> Option<Digest> {
+    sent(headers).filter(|_| !headers.contains_key(header::AUTHORIZATION))
+}
+
+/// A browser sends its cookie along with whatever a page has it send. What changes something must come from this page,
+/// and so from this address.
+pub fn check_page(headers: &HeaderMap) -> Result<(), Problem> {
+    let host = said(headers, header::HOST.as_str());
+    let origin = said(headers, header::ORIGIN.as_str()).and_then(|origin| origin.split_once("://"));
+    let is_here = origin.is_some_and(|(_, origin)| Some(origin) == host);
+    if headers.contains_key(BY_PAGE) && is_here {
+        return Ok(());
+    }
+    let what = "a write that uses a session cookie must come from this daemon's web page";
+    let help = "if you use a proxy, configure it to forward the `Host` header unchanged";
+    Err(Kind::Forbidden.problem(what).help(help))
+}
+
+fn said<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+    headers.get(name)?.to_str().ok()
+}
+
+impl Respond for Session {
+    fn form() -> Form {
+        Done::form()
+    }
+
+    fn respond(self) -> Response<Body> {
+        let mut response = Done { changed: true }.respond();
+        if let Ok(cookie) = HeaderValue::from_str(&self.cookie) {
+            response.headers_mut().insert(header::SET_COOKIE, cookie);
+        }
+        response
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_session_ends_with_its_time_or_for_newer_ones_of_its_own_token() {
+        let sessions = Sessions::default();
+        let (ours, theirs) = (Digest::of(b"ours"), Digest::of(b"theirs"));
+        let cookie = |number: usize| Digest::of(&number.to_be_bytes());
+        sessions.open(cookie(0), ours, 0);
+        for number in 1..=OF_ONE_TOKEN_MAX + 1 {
+            sessions.open(cookie(number), theirs, 0);
+        }
+        let found = [0, 1, 2].map(|number| sessions.token(&cookie(number), 1));
+        assert_eq!(found, [Some(ours), None, Some(theirs)]);
+        assert_eq!(sessions.token(&cookie(0), LASTS_S * 1_000), None);
+    }
+}

@@ -1,0 +1,95 @@
+//! Maintenance snapshots: proposed here, taken by the members themselves.
+
+use std::collections::BTreeSet;
+
+use aegis_updates_api::Done;
+use aegis_updates_api::snapshots::{ProposeSnapshot, ShownSnapshot, Snapshot, Snapshots};
+use aegis_updates_core::base::ids::SnapshotId;
+use aegis_updates_core::state_machine::commands::AbortSnapshot;
+use aegis_updates_core::state_machine::refusal::Refusal;
+use aegis_updates_core::state_machine::state::Reply;
+use aegis_updates_core::state_machine::{commands, records, snapshots};
+
+use crate::control::service::WriteError;
+use crate::http::call::{Call, clipped};
+use crate::http::error::Problem;
+use crate::http::kind::Kind;
+use crate::http::parameters::READ;
+use crate::http::route::{New, routes};
+
+routes! {
+    GET "/snapshots" Viewer "List state snapshots and report whether one is in progress" list, query(READ);
+    POST "/snapshots" Operator "Take a state snapshot" propose;
+    GET "/snapshots/status" Viewer "List the state snapshots that are waiting or in progress" status;
+    GET "/snapshots/{snapshot}" Viewer "Get a state snapshot" show;
+    DELETE "/snapshots/{snapshot}" Operator "Abort a state snapshot" abort;
+}
+
+async fn list(call: Call) -> Result<Snapshots, Problem> {
+    let reading = call.read().await?;
+    let state = &reading.state;
+    let rows = state.snapshots.values().rev();
+    Ok(Snapshots {
+        snapshots: rows.map(|row| Snapshot::of(row, state)).collect(),
+        last_epoch: state.head.snapshot_epoch,
+        pending: state.snapshots.open().count(),
+        fenced: snapshots::fence(state).is_some(),
+        records: records::digest(state).ok(),
+        stale_ms: reading.stale_ms,
+    })
+}
+
+async fn status(call: Call) -> Result<Snapshots, Problem> {
+    let mut all = list(call).await?;
+    all.snapshots.retain(|snapshot| snapshot.status.is_open());
+    Ok(all)
+}
+
+async fn propose(call: Call, body: ProposeSnapshot) -> Result<New<201, ShownSnapshot>, Problem> {
+    let command = commands::ProposeSnapshot {
+        epoch: body.epoch,
+        expected: body.digest,
+        databases: match body.databases {
+            true => call.read().await?.state.nodes.keys().cloned().collect(),
+            false => BTreeSet::new(),
+        },
+    };
+    let reply = call.submit(command).await?;
+    let (reading, _) = call.read_back().await?;
+    let known = match reply {
+        Reply::Snapshot { id } => reading.state.snapshots.get(&id),
+        _ => None,
+    };
+    // This member may not have heard of it yet.
+    let known = known.ok_or(WriteError::OutcomeUnknown)?;
+    Ok(New {
+        is_new: true,
+        body: ShownSnapshot {
+            snapshot: Snapshot::of(known, &reading.state),
+        },
+    })
+}
+
+async fn show(call: Call) -> Result<ShownSnapshot, Problem> {
+    let snapshot = id(&call)?;
+    let state = call.read().await?.state;
+    let known = state.snapshots.get(&snapshot);
+    let known = known.ok_or(Refusal::UnknownSnapshot { snapshot })?;
+    let snapshot = Snapshot::of(known, &state);
+    Ok(ShownSnapshot { snapshot })
+}
+
+async fn abort(call: Call) -> Result<Done, Problem> {
+    let snapshot = id(&call)?;
+    Ok(call.submit(AbortSnapshot { snapshot }).await?.into())
+}
+
+fn id(call: &Call) -> Result<SnapshotId, Problem> {
+    let text = call.param("snapshot");
+    text.parse().map_err(|_| {
+        let what = format!("`{}` is not a valid snapshot ID", clipped(text));
+        Kind::MalformedParameter
+            .problem(what)
+            .help("use an ID such as s-3; run `aegis-updates snapshot list` to see the snapshots")
+    })
+}

@@ -1,0 +1,84 @@
+//! How an update is to go, as its body says it.
+
+use aegis_updates_core::plans::at_once::{AtOnce, Share};
+use aegis_updates_core::plans::deadlines::{Deadlines, InFlight};
+use aegis_updates_core::plans::strategy::Strategy;
+use serde_json::{Map, Value, json};
+
+use crate::http::call::{Call, duration, malformed_body};
+use crate::http::error::Problem;
+use crate::http::kind::Kind;
+
+pub async fn strategy(call: &Call, mut given: Value) -> Result<Strategy, Problem> {
+    if let Some(Value::String(text)) = given.get("max_unavailable") {
+        let malformed = |why| {
+            let what = format!("strategy field `max_unavailable`: {why}");
+            Kind::MalformedBody.problem(what)
+        };
+        let share: Share = text.parse().map_err(malformed)?;
+        let nodes = call.read().await?.state.nodes.len();
+        given["max_unavailable"] = AtOnce::Share(share).of(nodes).into();
+    }
+    if let Some(Value::Object(deadlines)) = given.get_mut("deadlines") {
+        translate_drain_then(deadlines)?;
+    }
+    if let Ok(defaults) = serde_json::to_value(Strategy::default()) {
+        check_durations(&defaults, &given)?;
+    }
+    serde_json::from_value(given).map_err(|error| malformed_body(&error))
+}
+
+/// Replaces the deprecated `drain_then` with the equivalent `in_flight`.
+///
+/// Responses never contain `drain_then`, because released clients reject unknown fields in a plan's strategy.
+fn translate_drain_then(deadlines: &mut Map<String, Value>) -> Result<(), Problem> {
+    let Some(drain_then) = deadlines.remove("drain_then") else {
+        return Ok(());
+    };
+    let malformed =
+        |why| Kind::MalformedBody.problem(format!("strategy field `drain_then`: {why}"));
+    let in_flight = match drain_then.as_str() {
+        Some("proceed") => InFlight::Drain,
+        Some("fail") => InFlight::Finish,
+        _ => return Err(malformed("expected `proceed` or `fail`")),
+    };
+    match deadlines.insert("in_flight".to_owned(), json!(in_flight)) {
+        Some(_) => Err(malformed("cannot be combined with `in_flight`")),
+        None => Ok(()),
+    }
+}
+
+/// Of a plan that is there: what is not given stays.
+pub fn changed(known: &Deadlines, given: Value) -> Result<Deadlines, Problem> {
+    let mut whole = serde_json::to_value(known).unwrap_or_default();
+    check_durations(&whole, &given)?;
+    match (&mut whole, given) {
+        (Value::Object(whole), Value::Object(given)) => whole.extend(given),
+        (whole, given) => *whole = given,
+    }
+    serde_json::from_value(whole).map_err(|error| malformed_body(&error))
+}
+
+/// Where the defaults have a duration the given value must have one too.
+fn check_durations(defaults: &Value, given: &Value) -> Result<(), Problem> {
+    let (Value::Object(defaults), Value::Object(given)) = (defaults, given) else {
+        return Ok(());
+    };
+    for (name, value) in given {
+        match defaults.get(name) {
+            Some(Value::String(default)) if duration(default).is_ok() => {
+                let text = value
+                    .as_str()
+                    .map_or_else(|| value.to_string(), str::to_owned);
+                duration(&text).map_err(|mut problem| {
+                    let error = &mut problem.body.error;
+                    *error = format!("strategy field `{name}`: {error}");
+                    problem
+                })?;
+            }
+            Some(inner) => check_durations(inner, value)?,
+            None => {}
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,166 @@
+//! Tokens and join tokens. A secret is made here, shown once in the answer to the request that made it,
+//! and never again: a repeated request is told so.
+
+use aegis_updates_api::tokens::{CreateToken, Lasting, Token, TokenMade, Tokens, Whoami};
+use aegis_updates_api::when::rfc3339;
+use aegis_updates_api::{Done, random};
+use aegis_updates_core::access::principal::Role;
+use aegis_updates_core::access::secret::{JoinTicket, Secret};
+use aegis_updates_core::access::token::Permission;
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::duration::Millis;
+use aegis_updates_core::base::limits::{JOIN_TOKEN_TTL, TOKEN_TTL};
+use aegis_updates_core::state_machine::commands;
+use aegis_updates_core::state_machine::commands::{RevokeToken, RotateToken};
+use aegis_updates_core::state_machine::state::Reply;
+
+use crate::control::service::{Source, WriteError};
+use crate::http::call::{Call, clipped, duration, node_name};
+use crate::http::error::Problem;
+use crate::http::kind::Kind;
+use crate::http::route::{New, routes};
+
+/// A token that outlives its maker's memory is a leak waiting: a year at most.
+const TTL_MAX: Millis = Millis::seconds(366 * 86_400);
+
+type Made = New<201, TokenMade>;
+
+routes! {
+    GET "/tokens" Admin "List tokens, without their secrets" list;
+    POST "/tokens" Admin "Create a token" create;
+    POST "/tokens/{token}/rotate" Admin "Rotate a token's secret, invalidating the old one immediately" rotate;
+    DELETE "/tokens/{token}" Admin "Revoke a token" revoke;
+    POST "/cluster/join-tokens" Admin "Create a join token for one host" create_join;
+    GET "/whoami" Viewer "Get the caller's identity and role" whoami, query(&[]);
+}
+
+async fn list(call: Call) -> Result<Tokens, Problem> {
+    let reading = call.read().await?;
+    let state = &reading.state;
+    let now = state.head.clock.wall_ms.max(call.api.core.wall_ms());
+    // A spent join token opens nothing but its own joiner's retry.
+    let tokens = state.tokens.values().filter(|token| !token.is_spent());
+    Ok(Tokens {
+        tokens: tokens.map(|token| Token::of(token, now)).collect(),
+        stale_ms: reading.stale_ms,
+    })
+}
+
+async fn create(call: Call, body: CreateToken) -> Result<Made, Problem> {
+    let role: Role = body
+        .role
+        .parse()
+        .map_err(|error: String| Kind::MalformedRole.problem(error))?;
+    let id = match body.id {
+        Some(id) => token_id(&id)?,
+        None => random_id("token"),
+    };
+    let secret = Secret::from_random(random::bytes());
+    let command = commands::CreateToken {
+        id,
+        hash: secret.hash(),
+        grants: Permission::Role(role),
+        ttl_ms: ttl(body.ttl.as_deref(), TOKEN_TTL)?,
+        key: body.key,
+    };
+    register(&call, command, secret.reveal().to_owned()).await
+}
+
+async fn rotate(call: Call, body: Lasting) -> Result<Made, Problem> {
+    let secret = Secret::from_random(random::bytes());
+    let (id, hash) = (token_id(call.param("token"))?, secret.hash());
+    let command = RotateToken {
+        id: id.clone(),
+        hash,
+        ttl_ms: ttl(body.ttl.as_deref(), TOKEN_TTL)?,
+    };
+    call.submit(command).await?;
+    shown(&call, id, hash, secret.reveal().to_owned()).await
+}
+
+async fn create_join(call: Call, body: Lasting) -> Result<Made, Problem> {
+    let identity = call.api.core.identity();
+    let known = call.read().await?.state.repositories.get(&()).cloned();
+    let releases = match known {
+        Some(known) => {
+            let read = call.api.core.read_repository(known, Source::Roots);
+            Some(read.await?.root)
+        }
+        None => None,
+    };
+    let ticket = JoinTicket {
+        secret: Digest::from_bytes(random::bytes()),
+        ca_fingerprint: identity.ca_fingerprint,
+        releases,
+        peer: identity.peer,
+    };
+    let command = commands::CreateToken {
+        id: random_id("join"),
+        hash: ticket.hash(),
+        grants: Permission::Join,
+        ttl_ms: ttl(body.ttl.as_deref(), JOIN_TOKEN_TTL)?,
+        key: None,
+    };
+    register(&call, command, ticket.reveal()).await
+}
+
+async fn register(
+    call: &Call,
+    command: commands::CreateToken,
+    secret: String,
+) -> Result<Made, Problem> {
+    let (id, hash) = (command.id.clone(), command.hash);
+    let id = match call.submit(command).await? {
+        Reply::Token { id } => id,
+        _ => id,
+    };
+    shown(call, id, hash, secret).await
+}
+
+async fn shown(call: &Call, id: String, hash: Digest, secret: String) -> Result<Made, Problem> {
+    // The same request again answers with the first one's token, whose secret nobody keeps.
+    let (reading, confirmed) = call.read_back().await?;
+    let token = reading.state.tokens.get(&id);
+    let is_new = token.is_some_and(|token| token.hash == hash);
+    if !is_new && !confirmed {
+        return Err(WriteError::OutcomeUnknown.into());
+    }
+    let body = TokenMade {
+        id,
+        secret: is_new.then_some(secret),
+        replayed: !is_new,
+        expires_at: token.and_then(|token| rfc3339(token.expires_wall_ms)),
+    };
+    Ok(New { is_new, body })
+}
+
+async fn revoke(call: Call) -> Result<Done, Problem> {
+    let id = token_id(call.param("token"))?;
+    Ok(call.submit(RevokeToken { id }).await?.into())
+}
+
+async fn whoami(call: Call) -> Result<Whoami, Problem> {
+    Ok(Whoami::from(&call.principal))
+}
+
+fn ttl(given: Option<&str>, default: Millis) -> Result<u64, Problem> {
+    let ttl = given.map_or(Ok(default), duration)?;
+    if ttl.0 == 0 || ttl > TTL_MAX {
+        let what = format!("token lifetime {ttl} is out of range");
+        let help = format!("use a lifetime greater than 0 and at most {TTL_MAX}");
+        return Err(Kind::MalformedDuration.problem(what).help(help));
+    }
+    Ok(ttl.0)
+}
+
+/// The same pattern as a node's name: it stands in paths, logs and the journal.
+fn token_id(text: &str) -> Result<String, Problem> {
+    let name = node_name(text).map_err(|_| {
+        Kind::MalformedTokenId.problem(format!("`{}` is not a valid token ID", clipped(text)))
+    })?;
+    Ok(name.to_string())
+}
+
+fn random_id(kind: &str) -> String {
+    format!("{kind}-{}", random::hexadecimal::<4>())
+}

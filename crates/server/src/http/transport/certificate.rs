@@ -1,0 +1,132 @@
+//! The API's own certificate, as its files say now: whoever renews certificates replaces the files and knows of no daemon.
+
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, RwLock};
+use std::time::SystemTime;
+
+use aegis_updates_raft::pki;
+use rustls::ServerConfig;
+use rustls::crypto::aws_lc_rs;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::sign::CertifiedKey;
+use tokio_rustls::TlsAcceptor;
+
+#[derive(Debug)]
+pub struct Certificate {
+    certificate: PathBuf,
+    key: PathBuf,
+    now: RwLock<Read>,
+}
+
+#[derive(Debug, Clone)]
+struct Read {
+    chain: Vec<CertificateDer<'static>>,
+    signs: Arc<CertifiedKey>,
+    until: Option<SystemTime>,
+}
+
+impl Certificate {
+    /// Blocking. The error says what is wrong with which file.
+    pub fn read(certificate: &Path, key: &Path) -> Result<Arc<Self>, String> {
+        Ok(Arc::new(Self {
+            now: RwLock::new(Read::both(certificate, key)?),
+            certificate: certificate.to_owned(),
+            key: key.to_owned(),
+        }))
+    }
+
+    /// Takes new files into use; true when they are new. What cannot be used, such as a pair of which only one half was
+    /// replaced yet, leaves everything as it is. Blocking.
+    pub fn refresh(&self) -> Result<bool, String> {
+        let read = Read::both(&self.certificate, &self.key)?;
+        let mut now = self.now.write().map_err(|error| error.to_string())?;
+        let is_new = now.chain != read.chain;
+        *now = read;
+        Ok(is_new)
+    }
+
+    pub fn expiry(&self) -> Option<SystemTime> {
+        self.now.read().ok()?.until
+    }
+
+    pub fn acceptor(self: &Arc<Self>) -> Result<TlsAcceptor, String> {
+        let mut config =
+            ServerConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
+                .with_safe_default_protocol_versions()
+                .map_err(|error| error.to_string())?
+                .with_no_client_auth()
+                .with_cert_resolver(self.clone());
+        config.alpn_protocols = vec![b"http/1.1".to_vec()];
+        Ok(TlsAcceptor::from(Arc::new(config)))
+    }
+}
+
+impl Read {
+    fn both(certificate: &Path, key: &Path) -> Result<Self, String> {
+        let wrong = |path: &Path, error: String| format!("{}: {error}", path.display());
+        let chain: Result<Vec<_>, _> = CertificateDer::pem_file_iter(certificate)
+            .map_err(|error| wrong(certificate, error.to_string()))?
+            .collect();
+        let chain = chain.map_err(|error| wrong(certificate, error.to_string()))?;
+        let secret = PrivateKeyDer::from_pem_file(key);
+        let secret = secret.map_err(|error| wrong(key, error.to_string()))?;
+        let signs = CertifiedKey::from_der(chain.clone(), secret, &aws_lc_rs::default_provider());
+        let signs = signs.map_err(|error| {
+            let both = format!("{} and {}", certificate.display(), key.display());
+            format!("{both}: {error}")
+        })?;
+        let pem = std::fs::read_to_string(certificate);
+        Ok(Self {
+            chain,
+            signs: Arc::new(signs),
+            until: pem.ok().and_then(|pem| pki::expiry(&pem)),
+        })
+    }
+}
+
+impl ResolvesServerCert for Certificate {
+    fn resolve(&self, _client: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        self.now.read().ok().map(|now| now.signs.clone())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+
+    /// As certificates are renewed: by a program that writes one file after the other.
+    fn write(certificate: &Path, key: &Path) {
+        let made = Command::new("openssl")
+            .args([
+                "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=x", "-out",
+            ])
+            .arg(certificate)
+            .arg("-keyout")
+            .arg(key)
+            .output();
+        assert!(made.unwrap().status.success());
+    }
+
+    #[test]
+    fn certificate_renewed_new_files_are_used_and_half_a_pair_is_not() {
+        let directory = tempfile::tempdir().unwrap();
+        let at = |name: &str| directory.path().join(name);
+        write(&at("pem"), &at("key"));
+        write(&at("new.pem"), &at("new.key"));
+        let served = Certificate::read(&at("pem"), &at("key")).unwrap();
+        let now = || served.now.read().unwrap().chain.clone();
+        let before = now();
+        assert_eq!(served.refresh(), Ok(false));
+        std::fs::rename(at("new.pem"), at("pem")).unwrap();
+        let wrong = served.refresh().unwrap_err();
+        assert!(wrong.contains("key"), "{wrong}");
+        assert_eq!(now(), before);
+        std::fs::rename(at("new.key"), at("key")).unwrap();
+        assert_eq!(served.refresh(), Ok(true));
+        assert_ne!(now(), before);
+    }
+}

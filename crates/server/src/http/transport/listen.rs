@@ -1,0 +1,217 @@
+//! Listeners: accept, bound, serve, end. Binding is the caller's, so that a busy port is its error.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::body::Body;
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpListener, UnixListener};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::timeout;
+use tokio_rustls::TlsAcceptor;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+use tower::ServiceExt as _;
+
+use super::patience::{Patient, STALL_MAX};
+use crate::http::middleware::auth::Entrance;
+use crate::http::middleware::person;
+
+/// Also what a header may take to arrive.
+const HEADER_TIME_MAX: Duration = Duration::from_secs(10);
+const HEADERS_MAX: usize = 16 * 1024;
+/// Slow or idle connections cost a task each; beyond this a new one waits in the kernel's queue.
+const CONNECTIONS_MAX: usize = 1_024;
+/// After a failed accept (no file descriptors): time for others to end.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// What answers in flight get when the daemon stops.
+const DRAIN_TIME: Duration = Duration::from_secs(5);
+
+/// Serves until `stop`, then lets answers in flight end.
+pub async fn serve_tcp(
+    listener: TcpListener,
+    tls: Option<TlsAcceptor>,
+    router: Router,
+    stop: CancellationToken,
+) {
+    let server = Server::new(router, Entrance::Network, stop);
+    loop {
+        let Some((permit, (stream, _))) = server.next(|| listener.accept()).await else {
+            break;
+        };
+        let _ = stream.set_nodelay(true);
+        let stream = Patient::new(stream, STALL_MAX);
+        let (server, tls) = (server.clone(), tls.clone());
+        server.tasks.clone().spawn(async move {
+            match tls {
+                None => server.serve(stream).await,
+                Some(tls) => {
+                    if let Ok(Ok(stream)) = timeout(HEADER_TIME_MAX, tls.accept(stream)).await {
+                        server.serve(stream).await;
+                    }
+                }
+            }
+            drop(permit);
+        });
+    }
+    server.end().await;
+}
+
+/// As `serve_tcp`; whoever can open the socket acts as the host.
+pub async fn serve_unix(listener: UnixListener, router: Router, stop: CancellationToken) {
+    let nobody = Entrance::ControlSocket { person: None };
+    let server = Server::new(router, nobody, stop);
+    loop {
+        let Some((permit, (stream, _))) = server.next(|| listener.accept()).await else {
+            break;
+        };
+        let mut server = server.clone();
+        server.tasks.clone().spawn(async move {
+            let person = person::logged_in(&stream).await;
+            server.entrance = Entrance::ControlSocket { person };
+            server.serve(Patient::new(stream, STALL_MAX)).await;
+            drop(permit);
+        });
+    }
+    server.end().await;
+}
+
+#[derive(Clone)]
+struct Server {
+    router: Router,
+    entrance: Entrance,
+    stop: CancellationToken,
+    connections: Arc<Semaphore>,
+    tasks: TaskTracker,
+}
+
+impl Server {
+    fn new(router: Router, entrance: Entrance, stop: CancellationToken) -> Self {
+        Self {
+            router,
+            entrance,
+            stop,
+            connections: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
+            tasks: TaskTracker::new(),
+        }
+    }
+
+    /// The next connection with its permit; `None` when it is time to stop.
+    async fn next<T, F: Future<Output = io::Result<T>>>(
+        &self,
+        accept: impl Fn() -> F,
+    ) -> Option<(OwnedSemaphorePermit, T)> {
+        let accepted = async {
+            let permit = Arc::clone(&self.connections).acquire_owned().await.ok()?;
+            loop {
+                match accept().await {
+                    Ok(accepted) => return Some((permit, accepted)),
+                    Err(error) => {
+                        tracing::warn!(%error, "failed to accept a connection");
+                        tokio::time::sleep(ACCEPT_PAUSE).await;
+                    }
+                }
+            }
+        };
+        tokio::select! {
+            () = self.stop.cancelled() => None,
+            next = accepted => next,
+        }
+    }
+
+    async fn serve(&self, stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) {
+        let (router, entrance) = (self.router.clone(), self.entrance.clone());
+        let service = service_fn(move |request: hyper::Request<Incoming>| {
+            let mut request = request.map(Body::new);
+            request.extensions_mut().insert(entrance.clone());
+            router.clone().oneshot(request)
+        });
+        let connection = http1::Builder::new()
+            .timer(TokioTimer::new())
+            .header_read_timeout(HEADER_TIME_MAX)
+            .max_buf_size(HEADERS_MAX)
+            .serve_connection(TokioIo::new(stream), service);
+        tokio::pin!(connection);
+        let ended = tokio::select! {
+            ended = connection.as_mut() => ended,
+            () = self.stop.cancelled() => {
+                connection.as_mut().graceful_shutdown();
+                connection.await
+            }
+        };
+        if let Err(error) = ended {
+            tracing::debug!(%error, "connection closed with an error");
+        }
+    }
+
+    async fn end(&self) {
+        self.tasks.close();
+        let _ = timeout(DRAIN_TIME, self.tasks.wait()).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex};
+    use tokio::time::sleep;
+
+    use super::*;
+
+    /// Larger than all buffers on its way.
+    const ANSWER: usize = 1 << 20;
+    const REQUEST: &[u8] = b"GET / HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n";
+
+    fn server() -> Server {
+        let router = Router::new().fallback(|| async { vec![b'x'; ANSWER] });
+        Server::new(router, Entrance::Network, CancellationToken::new())
+    }
+
+    #[tokio::test]
+    async fn a_client_that_reads_nothing_holds_no_connection() {
+        let (mut client, stream) = duplex(1_024);
+        client
+            .write_all(REQUEST)
+            .await
+            .expect("failed to write the request");
+        let stream = Patient::new(stream, Duration::from_millis(50));
+        let served = timeout(Duration::from_secs(10), server().serve(stream)).await;
+        assert!(
+            served.is_ok(),
+            "the server did not close the stalled connection"
+        );
+    }
+
+    /// The whole takes longer than the limit, no part of it does.
+    #[tokio::test]
+    async fn a_slow_client_gets_its_whole_answer() {
+        let limit = Duration::from_secs(1);
+        let (mut client, stream) = duplex(64 * 1_024);
+        client
+            .write_all(REQUEST)
+            .await
+            .expect("failed to write the request");
+        let reader = async {
+            let (mut taken, mut part) = (0, vec![0; 32 * 1_024]);
+            loop {
+                sleep(limit / 20).await;
+                match client
+                    .read(&mut part)
+                    .await
+                    .expect("failed to read the response")
+                {
+                    0 => return taken,
+                    more => taken += more,
+                }
+            }
+        };
+        let server = server();
+        let (taken, ()) = tokio::join!(reader, server.serve(Patient::new(stream, limit)));
+        assert!(taken > ANSWER, "{taken}");
+    }
+}

@@ -1,0 +1,5 @@
+//! Listeners, TLS certificates and connection timeouts.
+
+pub mod certificate;
+pub mod listen;
+pub mod patience;

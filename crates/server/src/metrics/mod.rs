@@ -1,0 +1,224 @@
+//! Renders the metrics in the OpenMetrics text format.
+//!
+//! Each scrape computes them from the current state. A daemon reports only its own database, and only the leader
+//! reports what plans are waiting for.
+
+pub mod catalog;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::atomic::AtomicU64;
+
+use aegis_updates_api::member::{Consensus, HostView};
+use aegis_updates_core::access::token::Permission;
+use aegis_updates_core::base::ids::NodeName;
+use aegis_updates_core::decision::waiting::{Wait, WaitKind};
+use aegis_updates_core::fleet::view::Sample;
+use aegis_updates_core::plans::plan::Plan;
+use aegis_updates_core::plans::progress::{Status, Step};
+use aegis_updates_core::state_machine::state::State;
+use aegis_updates_host::binary::fetch::source::{FROM_MEMBER, FROM_ORIGIN, FROM_UPLOAD};
+use prometheus_client::encoding::text::encode;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+
+use self::catalog::Metric;
+
+/// The media type of [`text`].
+pub const KIND: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+
+type Labels = Vec<(&'static str, String)>;
+
+/// What the daemon that is asked knows beside the state.
+pub struct Seen {
+    pub node: NodeName,
+    pub consensus: Consensus,
+    pub leads: bool,
+    pub host: HostView,
+    /// Of the leader.
+    pub waits: Vec<Wait>,
+    pub wall_ms: u64,
+    /// Until when the API's own certificate counts.
+    pub certificate_until_ms: Option<u64>,
+    pub cache_hit_ratio: f64,
+}
+
+struct Scrape(Registry);
+
+impl Scrape {
+    /// Adds one series per item. Label values are in the order of `metric.labels`.
+    fn gauges<const N: usize>(
+        &mut self,
+        metric: &Metric,
+        series: impl IntoIterator<Item = ([String; N], f64)>,
+    ) {
+        let family = Family::<Labels, Gauge<f64, AtomicU64>>::default();
+        for (values, value) in series {
+            family.get_or_create(&labels(metric, values)).set(value);
+        }
+        self.0.register(metric.name, metric.help, family);
+    }
+
+    fn gauge(&mut self, metric: &Metric, value: Option<f64>) {
+        self.gauges(metric, value.map(|value| ([], value)));
+    }
+
+    fn counters(&mut self, metric: &Metric, series: impl IntoIterator<Item = ([String; 1], u64)>) {
+        let family = Family::<Labels, Counter>::default();
+        for (values, value) in series {
+            family.get_or_create(&labels(metric, values)).inc_by(value);
+        }
+        // The encoder appends the suffix.
+        let name = metric.name.trim_end_matches("_total");
+        self.0.register(name, metric.help, family);
+    }
+}
+
+fn labels<const N: usize>(metric: &Metric, values: [String; N]) -> Labels {
+    debug_assert_eq!(metric.labels.len(), N, "labels of {}", metric.name);
+    metric.labels.iter().copied().zip(values).collect()
+}
+
+pub fn text(state: &State, seen: &Seen) -> Result<String, fmt::Error> {
+    let mut scrape = Scrape(Registry::with_prefix("aegis_updates"));
+    add_daemon(&mut scrape, state, seen);
+    if let Some(sample) = &seen.host.sample {
+        add_database(&mut scrape, state, &seen.node, sample);
+    }
+    add_step(&mut scrape, state, &seen.node);
+    add_plans(&mut scrape, state);
+    if seen.leads {
+        add_waits(&mut scrape, state, seen);
+    }
+    let mut text = String::new();
+    encode(&mut text, &scrape.0)?;
+    Ok(text)
+}
+
+fn add_daemon(scrape: &mut Scrape, state: &State, seen: &Seen) {
+    let consensus = &seen.consensus;
+    let version = env!("CARGO_PKG_VERSION").to_owned();
+    scrape.gauges(&catalog::BUILD_INFO, [([version], 1.0)]);
+    scrape.gauge(&catalog::IS_LEADER, Some(flag(seen.leads)));
+    scrape.gauge(&catalog::HAS_LEADER, Some(flag(consensus.leader.is_some())));
+    scrape.gauge(
+        &catalog::QUORUM_ACK_AGE,
+        consensus.quorum_ack_age_ms.map(seconds),
+    );
+    scrape.gauge(&catalog::APPLIED_INDEX, Some(consensus.applied as f64));
+    let remaining = |until_ms: u64| (until_ms as f64 - seen.wall_ms as f64) / 1_000.0;
+    scrape.gauge(
+        &catalog::CERTIFICATE_EXPIRY,
+        seen.certificate_until_ms.map(remaining),
+    );
+    // Join tokens are short-lived by design, and would keep the expiry alert firing.
+    let tokens = state.tokens.values();
+    let tokens =
+        tokens.filter(|token| token.grants != Permission::Join && token.is_valid_at(seen.wall_ms));
+    let next_expiry = tokens.map(|token| token.expires_wall_ms).min();
+    scrape.gauge(&catalog::TOKEN_EXPIRY, next_expiry.map(remaining));
+    scrape.gauge(&catalog::CACHE_HIT_RATIO, Some(seen.cache_hit_ratio));
+    let received = [&FROM_ORIGIN, &FROM_MEMBER, &FROM_UPLOAD]
+        .map(|from| ([from.source.to_owned()], from.bytes()));
+    scrape.counters(&catalog::ARTIFACT_BYTES, received);
+}
+
+fn add_database(scrape: &mut Scrape, state: &State, node: &NodeName, sample: &Sample) {
+    let drifted = state
+        .nodes
+        .get(node)
+        .is_some_and(|node| node.drifted.is_some());
+    for (metric, value) in [
+        (&catalog::NODE_HEALTHY, flag(sample.healthy)),
+        (
+            &catalog::NODE_IN_BALANCER,
+            flag(sample.ready && !sample.drained),
+        ),
+        (&catalog::NODE_DRAINED, flag(sample.drained)),
+        (&catalog::NODE_DRIFTED, flag(drifted)),
+        (&catalog::DISK_FREE, sample.disk_free_bytes as f64),
+    ] {
+        scrape.gauges(metric, [([node.to_string()], value)]);
+    }
+    if let Some(version) = &sample.version {
+        scrape.gauges(
+            &catalog::NODE_INFO,
+            [([node.to_string(), version.clone()], 1.0)],
+        );
+    }
+}
+
+fn add_step(scrape: &mut Scrape, state: &State, node: &NodeName) {
+    let progress = state
+        .live_plan_of(node)
+        .and_then(|plan| plan.nodes.get(node));
+    let series = progress.and_then(|progress| {
+        let step = match progress.status {
+            Status::Staging => Step::Staging,
+            Status::Updating { step } | Status::RollingBack { step } => step?,
+            _ => return None,
+        };
+        let elapsed_ms = state.run_ms().saturating_sub(progress.since_run_ms);
+        Some(([node.to_string(), step.to_string()], seconds(elapsed_ms)))
+    });
+    scrape.gauges(&catalog::STEP_DURATION, series);
+}
+
+fn add_plans(scrape: &mut Scrape, state: &State) {
+    let status = |plan: &Plan| {
+        let kind = format!("{:?}", plan.kind).to_lowercase();
+        ([kind, plan.status.name().to_owned()], 1.0)
+    };
+    scrape.gauges(&catalog::PLAN_STATUS, state.live_plans().map(status));
+    let mut nodes = BTreeMap::<[String; 1], f64>::new();
+    for node in state.live_plans().flat_map(|plan| plan.nodes.values()) {
+        *nodes.entry([node.status.name().to_owned()]).or_default() += 1.0;
+    }
+    scrape.gauges(&catalog::PLAN_NODES, nodes);
+    let rollbacks = state.head.turned.iter();
+    scrape.counters(
+        &catalog::ROLLBACKS,
+        rollbacks.map(|(class, count)| ([class.clone()], *count)),
+    );
+}
+
+fn add_waits(scrape: &mut Scrape, state: &State, seen: &Seen) {
+    let blocked = seen.waits.iter().filter_map(|wait| {
+        let gate = wait.code.strip_prefix("gate_")?.to_owned();
+        Some(([gate], waited(state, wait)))
+    });
+    scrape.gauges(&catalog::GATE_BLOCKED, blocked);
+    let needs_operator = |wait: &Wait| wait.kind == WaitKind::NeedsPerson;
+    let waits = seen.waits.iter().map(|wait| {
+        let labels = [wait.code.clone(), needs_operator(wait).to_string()];
+        (labels, waited(state, wait))
+    });
+    scrape.gauges(&catalog::PLAN_WAITING, waits);
+    let count = seen
+        .waits
+        .iter()
+        .filter(|wait| needs_operator(wait))
+        .count();
+    scrape.gauge(&catalog::NEEDS_OPERATOR, Some(count as f64));
+}
+
+/// Of some waits nobody remembers when they began: then since the last move of a node in their plan.
+fn waited(state: &State, wait: &Wait) -> f64 {
+    let stood = || {
+        let is_its = |plan: &&Plan| wait.plan.is_none_or(|id| id == plan.id);
+        let nodes = state.live_plans().find(is_its)?.nodes.values();
+        let moved = nodes.map(|node| node.since_run_ms).max()?;
+        Some(state.run_ms().saturating_sub(moved))
+    };
+    seconds(wait.for_ms.or_else(stood).unwrap_or_default())
+}
+
+fn flag(is: bool) -> f64 {
+    f64::from(u8::from(is))
+}
+
+fn seconds(ms: u64) -> f64 {
+    ms as f64 / 1_000.0
+}

@@ -1,0 +1,112 @@
+//! The log entry that makes all members identical after a migration.
+//!
+//! Daemons stop at different log indexes. One member may have applied an entry with the old build
+//! that another applies with this one, and the two builds record different facts and fields for
+//! it. Their state digests and journal chains would then never match again.
+//!
+//! The first leader therefore commits its own state and the end of its journal before it opens its
+//! term, and every member replaces its copy. No committed entry is lost, because the leader has
+//! applied all of them by then.
+
+use std::time::Duration;
+
+use aegis_updates_core::base::base64::Base64;
+use aegis_updates_core::journal::record::Record;
+use aegis_updates_core::state_machine::apply::apply_first_of_term;
+use aegis_updates_core::state_machine::state::State;
+use aegis_updates_core::state_machine::submission::Position;
+use aegis_updates_core::state_machine::table::Stored;
+use aegis_updates_core::state_machine::{image, table};
+use aegis_updates_raft::application::{Applied, Column, Payload, Row};
+use aegis_updates_raft::member::{Member, WriteError};
+use serde::{Deserialize, Serialize};
+
+/// The first byte of the payload.
+const LAYOUT: u8 = 2;
+
+/// How many entries before the leader's own migration point the journal is replaced.
+///
+/// A member whose log ends before that point gets a Raft snapshot, because the leader purged its
+/// log there. Any other member is behind only by the entries it had received and not yet applied.
+const JOURNAL_OVERLAP: u64 = 1_000;
+
+#[derive(Serialize, Deserialize)]
+struct Checkpoint {
+    /// The index of the last entry that `state` includes.
+    index: u64,
+    state: Vec<(Base64, Base64)>,
+    /// The index of the first entry whose records `journal` replaces.
+    journal_from: u64,
+    journal: Vec<(Base64, Base64)>,
+}
+
+pub fn is_checkpoint(payload: &[u8]) -> bool {
+    payload.first() == Some(&LAYOUT)
+}
+
+/// Proposes `state` as the checkpoint, if `member` is still the leader of `term`.
+pub async fn propose(
+    member: &Member,
+    term: u64,
+    state: &State,
+    timeout: Duration,
+) -> Result<(), String> {
+    let migrated_at = state.head.migrated_at.unwrap_or_default();
+    let journal_from = migrated_at.saturating_sub(JOURNAL_OVERLAP);
+    let (from, to) = (Record::key(journal_from, 0), Record::key(u64::MAX, 0));
+    let journal = member.journal(&from, &to, usize::MAX, false);
+    let journal = journal.map_err(|error| error.to_string())?;
+    // The state is published before its journal rows are written.
+    let last = Record::key(state.head.journal.last_index, 0);
+    let is_written = journal.last().is_some_and(|(key, _)| *key >= last);
+    if state.head.journal.last_index > migrated_at && !is_written {
+        return Err("the journal is not written yet".to_owned());
+    }
+    let encode = |rows: Vec<Stored>| {
+        let rows = rows.into_iter();
+        rows.map(|(key, value)| (key.into(), value.into()))
+            .collect()
+    };
+    let checkpoint = Checkpoint {
+        index: state.head.applied,
+        state: encode(image::all(state)?),
+        journal_from,
+        journal: encode(journal),
+    };
+    let payload = Payload::opening([vec![LAYOUT], table::encode(&checkpoint)?].concat());
+    let proposed: Result<_, WriteError> = member.propose_in_term(term, payload, timeout).await;
+    proposed.map(drop).map_err(|error| error.to_string())
+}
+
+/// Replaces `state` by the checkpoint in `payload`, and returns the changes to the store.
+pub fn apply(state: &mut State, position: Position, payload: &[u8]) -> Result<Applied, String> {
+    let checkpoint: Checkpoint = table::decode("checkpoint", payload.get(1..).unwrap_or_default())?;
+    if checkpoint.index.checked_add(1) != Some(position.index) {
+        // Adopting it would undo the entries in between. The leader proposes another.
+        apply_first_of_term(state, position);
+        return Ok(Applied::default());
+    }
+    let decode =
+        |(key, value): &(Base64, Base64)| (key.as_bytes().to_vec(), value.as_bytes().to_vec());
+    let row = |column, key, value| Row { column, key, value };
+    let unwritten = image::changed(state)?.into_iter().map(|(key, _)| key);
+    let stored = image::all(state)?.into_iter().map(|(key, _)| key);
+    let mut rows: Vec<Row> = unwritten
+        .chain(stored)
+        .map(|key| row(Column::Application, key, None))
+        .collect();
+
+    *state = image::restore(checkpoint.state.iter().map(decode))?;
+    state.head.migrated_at = None;
+    apply_first_of_term(state, position);
+
+    let adopted = image::all(state)?.into_iter();
+    rows.extend(adopted.map(|(key, value)| row(Column::Application, key, Some(value))));
+    let journal = checkpoint.journal.iter().map(decode);
+    rows.extend(journal.map(|(key, value)| row(Column::Journal, key, Some(value))));
+    Ok(Applied {
+        rows,
+        journal_truncate: Some(Record::key(checkpoint.journal_from, 0)),
+        ..Applied::default()
+    })
+}

@@ -1,0 +1,222 @@
+//! Converts format 1 documents to the current types.
+//!
+//! Each document is read as a JSON value, edited where the names differ, and then parsed as the
+//! current type. A field that is new in format 2 gets its serde default.
+
+use aegis_updates_core::base::packed;
+use aegis_updates_core::base::version::Cluster;
+use aegis_updates_core::host_machine::Ledger;
+use aegis_updates_core::journal::fact::Fact;
+use aegis_updates_core::state_machine::image;
+use aegis_updates_core::state_machine::state::State;
+use aegis_updates_core::state_machine::submission::Submission;
+use aegis_updates_core::state_machine::table::{Stored, decode};
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+/// Old and new names of enum variants.
+type Renames = [(&'static str, &'static str)];
+
+const COMMANDS: &Renames = &[
+    ("Execute", "ExecutePlan"),
+    ("Pause", "PausePlan"),
+    ("Resume", "ResumePlan"),
+    ("Cancel", "CancelPlan"),
+    ("Rollback", "RollBackPlan"),
+    ("Finalize", "RaiseVersion"),
+    ("Form", "FormCluster"),
+    ("Join", "JoinCluster"),
+    ("Begin", "AcceptPermit"),
+    ("Take", "Grant"),
+    ("StandDown", "RevertNode"),
+    ("HandoffFailed", "FailHandoff"),
+];
+const FACTS: &Renames = &[
+    ("taken", "granted"),
+    ("stood_down", "reverted"),
+    ("begun", "permitted"),
+    ("unknown_hands", "external_change"),
+];
+const ANSWERS: &Renames = &[("GivenBack", "Returned"), ("StoodDown", "Reverted")];
+
+/// Converts the state rows, or returns `None` if they are already converted.
+///
+/// The result is at cluster version 2. No older build can read the checkpoint or the format 1
+/// journal, so there is no release to return to and nothing left to finalize.
+pub fn state(rows: Vec<Stored>) -> Result<Option<Vec<Stored>>, String> {
+    let mut state = State::default();
+    for (key, bytes) in rows {
+        let key = String::from_utf8_lossy(&key);
+        let row: Value = decode(&key, &bytes)?;
+        add_row(&mut state, &key, row).map_err(|error| format!("row {key}: {error}"))?;
+        // The head is the first row in key order that format 1 has.
+        if state.head.version > Cluster::FIRST {
+            return Ok(None);
+        }
+    }
+    state.head.version = Cluster::SECOND;
+    state.head.migrated_at = Some(state.head.applied);
+    image::all(&state).map(Some)
+}
+
+fn add_row(state: &mut State, key: &str, mut row: Value) -> Result<(), String> {
+    match key.split('/').next().unwrap_or_default() {
+        "head" => state.head = parse(row)?,
+        "token" => state.tokens.insert(parse(row)?),
+        "node" => {
+            edit(&mut row, "/intent", intent);
+            edit_each(&mut row, "/open", permit);
+            edit(&mut row, "/answered/answer", answer);
+            state.nodes.insert(parse(row)?);
+        }
+        "plan" => {
+            edit(&mut row, "/strategy/deadlines", deadlines);
+            edit_each(&mut row, "/nodes", |node| {
+                rename_field(node, "begun", "permitted");
+                edit(node, "/reached", |reached| {
+                    rename_variant(reached, &[("Taken", "Granted")])
+                });
+            });
+            state.plans.insert(parse(row)?);
+        }
+        "request" => {
+            let (actor, request): (Value, Value) = parse(row)?;
+            // Format 1 also stored refusals. They changed nothing, so a retry may run again.
+            if let Some(reply) = request.pointer("/result/Ok") {
+                state.requests.insert(parse(json!({
+                    "actor": actor,
+                    "key": request["key"],
+                    "wall_ms": request["wall_ms"],
+                    "reply": reply,
+                }))?);
+            }
+        }
+        _ => return Err("format 1 has no such row".to_owned()),
+    }
+    Ok(())
+}
+
+/// Parses the body of a format 1 log entry.
+pub fn parse_submission(body: &[u8]) -> Option<Submission> {
+    let mut entry: Value = packed::decode(body).ok()?;
+    edit(&mut entry, "/command", |command| {
+        rename_variant(command, COMMANDS);
+        edit(command, "/CreatePlan/strategy/deadlines", deadlines);
+        edit(command, "/Observe", observation);
+        edit(command, "/AcceptPermit", |request| {
+            rename_field(request, "begin", "permit");
+            edit(request, "/permit", permit);
+        });
+    });
+    parse(entry).ok()
+}
+
+/// Parses the fact of a format 1 journal record.
+pub fn parse_fact(stored: &Value) -> Result<Fact, serde_json::Error> {
+    let mut fact = stored.clone();
+    edit(&mut fact, "/fact", |name| rename_variant(name, FACTS));
+    permit(&mut fact);
+    serde_json::from_value(fact)
+}
+
+pub fn ledger(mut ledger: Value) -> Result<Ledger, String> {
+    edit(&mut ledger, "/work", |work| {
+        edit(work, "/intent", intent);
+        edit(work, "/ask", permit);
+        edit(work, "/phase/PuttingBack", answer);
+        edit(work, "/phase/Answered/answer", answer);
+    });
+    edit_each(&mut ledger, "/outbox", observation);
+    // A restarted daemon never resumes the effect in flight. It reads only which effect that was.
+    edit(&mut ledger, "/flight/act", |effect| {
+        edit(effect, "/Stage", |stage| {
+            set(stage, "back_up_data", json!(false))
+        });
+        edit(effect, "/Stop", |stop| {
+            set(stop, "stays_down", json!(false))
+        });
+        edit(effect, "/Start", |start| {
+            set(start, "with", json!({ "before": { "plan": null } }))
+        });
+    });
+    // The steps of an isolated restore are in a different order now, so the host starts it again.
+    if ledger.pointer("/alone/Restoring").is_some() {
+        set(&mut ledger, "alone", Value::Null);
+    }
+    parse(ledger)
+}
+
+fn intent(intent: &mut Value) {
+    rename_field(intent, "taken", "granted");
+    edit(intent, "/goal", |goal| {
+        rename_variant(goal, &[("StandDown", "Revert")])
+    });
+    edit(intent, "/deadlines", deadlines);
+}
+
+fn deadlines(deadlines: &mut Value) {
+    rename_field(deadlines, "drain_then", "in_flight");
+    edit(deadlines, "/in_flight", |policy| {
+        rename_variant(policy, &[("proceed", "drain"), ("fail", "finish")]);
+    });
+}
+
+fn permit(permit: &mut Value) {
+    rename_field(permit, "which", "kind");
+    edit(permit, "/kind", |kind| {
+        rename_variant(kind, &[("First", "Drain"), ("Second", "Restart")]);
+    });
+}
+
+fn observation(observation: &mut Value) {
+    edit(observation, "/report/Answered/answer", answer);
+    edit(observation, "/report/Noticed", |notice| {
+        rename_variant(notice, &[("UnknownHands", "ExternalChange")]);
+    });
+}
+
+fn answer(answer: &mut Value) {
+    rename_variant(answer, ANSWERS);
+}
+
+fn parse<T: DeserializeOwned>(value: Value) -> Result<T, String> {
+    serde_json::from_value(value).map_err(|error| error.to_string())
+}
+
+/// Calls `change` on the value at a JSON pointer, if there is one.
+fn edit(value: &mut Value, pointer: &str, change: impl FnOnce(&mut Value)) {
+    if let Some(found) = value.pointer_mut(pointer) {
+        change(found);
+    }
+}
+
+/// Calls `change` on each element of the array or object at a JSON pointer.
+fn edit_each(value: &mut Value, pointer: &str, change: impl FnMut(&mut Value)) {
+    match value.pointer_mut(pointer) {
+        Some(Value::Array(elements)) => elements.iter_mut().for_each(change),
+        Some(Value::Object(fields)) => fields.values_mut().for_each(change),
+        _ => {}
+    }
+}
+
+fn set(object: &mut Value, field: &str, value: Value) {
+    if let Some(fields) = object.as_object_mut() {
+        fields.insert(field.to_owned(), value);
+    }
+}
+
+fn rename_field(object: &mut Value, old: &str, new: &str) {
+    if let Some(value) = object.as_object_mut().and_then(|fields| fields.remove(old)) {
+        set(object, new, value);
+    }
+}
+
+/// A variant without data is a string. One with data is an object with a single field.
+fn rename_variant(variant: &mut Value, renames: &Renames) {
+    for (old, new) in renames {
+        if variant == old {
+            *variant = json!(new);
+        }
+        rename_field(variant, old, new);
+    }
+}

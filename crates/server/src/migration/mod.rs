@@ -1,0 +1,106 @@
+//! Migration from stored format 1.
+//!
+//! The operator stops every daemon, installs this build and starts them again. The databases keep
+//! running. Each daemon migrates its own data directory before it opens anything else:
+//!
+//! 1. It converts the state rows and purges the applied log, in one atomic write.
+//! 2. It converts the ledger and the CA key file.
+//! 3. It ends the old supervisor and records the database's process for the new one.
+//! 4. It removes `resident/`, the directory that only format 1 has.
+//!
+//! Every step can be repeated, and `resident/` goes last, so a daemon that is killed at any point
+//! resumes at its next start. The first leader then commits a [`checkpoint`].
+//!
+//! Two kinds of data are never rewritten and are converted when they are read: journal records,
+//! whose hashes cover their stored form, and log entries that were not yet applied.
+
+pub mod checkpoint;
+mod convert;
+mod supervisor;
+
+use std::path::Path;
+use std::{fs, io};
+
+use aegis_updates_core::host_machine::Ledger;
+use aegis_updates_host::files::at;
+use aegis_updates_host::ledger_file::LedgerFile;
+use aegis_updates_host::lock::ExecutorLock;
+use aegis_updates_host::{files, json_file, lock};
+use aegis_updates_raft::store::{self, Identity, OpenError};
+use serde_json::Value;
+
+pub use self::convert::{parse_fact, parse_submission};
+
+/// The supervisor's directory in format 1.
+const RESIDENT: &str = "resident";
+
+/// The parts of a data directory that the migration changes.
+pub struct HostPaths<'a> {
+    pub data_dir: &'a Path,
+    pub raft: &'a Path,
+    pub ledger: &'a Path,
+    pub tls: &'a Path,
+    pub supervisor: &'a Path,
+    pub executor_lock: &'a Path,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("{0}: {cause}", cause = .0.source)]
+    File(#[from] files::Error),
+    #[error("cannot migrate the data directory from stored format 1: {0}; stop that daemon first")]
+    InUse(#[from] lock::Error),
+    #[error("cannot migrate the data directory from stored format 1: {0}")]
+    Store(#[from] OpenError),
+}
+
+/// Whether the data directory is in format 1, or its migration was interrupted.
+pub fn is_needed(data_dir: &Path) -> bool {
+    data_dir.join(RESIDENT).is_dir()
+}
+
+/// Migrates a data directory. `member` is `None` if the host has not joined a cluster. Blocking.
+pub fn run(paths: &HostPaths<'_>, member: Option<Identity>) -> Result<(), Error> {
+    let _lock = ExecutorLock::take(paths.executor_lock)?;
+    tracing::info!(directory = %paths.data_dir.display(), "migrating from stored format 1");
+    // Converted before the first write, so that a damaged ledger leaves the directory unchanged.
+    let ledger = read_ledger(paths.ledger)?;
+    if let Some(member) = member {
+        store::rewrite_state(paths.raft, member, |rows| {
+            convert::state(rows).map_err(io::Error::other)
+        })?;
+        store::raise_format(paths.raft).map_err(at("record the stored format in", paths.raft))?;
+    }
+    files::remove_durably(&paths.raft.join("acknowledged"))?;
+    if let Some(ledger) = ledger {
+        LedgerFile::new(paths.ledger, paths.supervisor).save(&ledger)?;
+    }
+    add_certificate_to_ca_key(paths.tls)?;
+    let resident = paths.data_dir.join(RESIDENT);
+    supervisor::take_over(&resident, paths.supervisor)?;
+    fs::remove_dir_all(&resident).map_err(at("remove", &resident))?;
+    files::sync_parent(&resident)?;
+    tracing::info!("the data directory is migrated");
+    Ok(())
+}
+
+/// Returns the converted ledger, or `None` if there is none or it is already converted.
+fn read_ledger(directory: &Path) -> Result<Option<Ledger>, files::Error> {
+    let path = directory.join("ledger.json");
+    let stored = json_file::read::<Value>(&path)?;
+    let unconverted = stored.filter(|ledger| ledger.get("sha256").is_none());
+    let converted = unconverted.map(convert::ledger).transpose();
+    converted.map_err(|error| at("migrate", &path)(io::Error::other(error)))
+}
+
+/// In format 1, `ca.key` holds only the key. It now holds the CA's certificate, then the key.
+fn add_certificate_to_ca_key(tls: &Path) -> Result<(), files::Error> {
+    let path = tls.join("ca.key");
+    let key = files::read_if_present(&path)?;
+    let Some(key) = key.filter(|key| !key.starts_with(b"-----BEGIN CERTIFICATE")) else {
+        return Ok(());
+    };
+    let certificate_path = tls.join("ca.pem");
+    let certificate = fs::read(&certificate_path).map_err(at("read", &certificate_path))?;
+    files::write_durably(&path, &[certificate, key].concat(), 0o600)
+}

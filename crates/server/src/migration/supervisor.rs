@@ -1,0 +1,108 @@
+//! Hands a running database from the format 1 supervisor to the current one.
+
+use std::fs::{self, File};
+use std::io::{self, BufRead as _, BufReader, ErrorKind, Write as _};
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+use std::time::Duration;
+
+use aegis_updates_host::files::{Error, at};
+use aegis_updates_host::json_file;
+use aegis_updates_host::process::Life;
+use rustix::process::Signal;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+/// How long to wait for a database that is already stopping. This was the default stop timeout.
+const STOP_TIMEOUT: Duration = Duration::from_secs(300);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+
+#[derive(Deserialize)]
+struct Response {
+    status: Status,
+}
+
+#[derive(Deserialize)]
+struct Status {
+    resident_pid: u32,
+    stopping: bool,
+}
+
+/// `database.json` in format 1.
+#[derive(Deserialize)]
+struct ProcessRecord {
+    life: Option<Life>,
+    sessions: Vec<u32>,
+    boot: String,
+}
+
+/// Ends the old supervisor and converts its state. The daemon starts a new supervisor later.
+pub fn take_over(old: &Path, new: &Path) -> Result<(), Error> {
+    end_old_supervisor(old).map_err(at("end the old supervisor in", old))?;
+    let log = old.join("resident.log");
+    if log.exists() {
+        fs::rename(&log, new.join("resident.log")).map_err(at("move", &log))?;
+    }
+    let path = new.join("database.json");
+    if path.exists() {
+        return Ok(());
+    }
+    let Some(record) = json_file::read::<ProcessRecord>(&old.join("database.json"))? else {
+        return Ok(());
+    };
+    let desired = json_file::read::<Value>(&old.join("desired.json"))?;
+    let is_stopped =
+        desired.is_some_and(|file| file["boot"] == record.boot && file["desired"] == "down");
+    let state = json!({
+        "database": record.life,
+        "started": record.life,
+        "desired": if is_stopped { "down" } else { "up" },
+        "sessions": record.sessions,
+        "launches": [],
+        "boot": record.boot,
+    });
+    json_file::write(&path, &state)
+}
+
+/// Uses SIGKILL, because on SIGTERM the old supervisor stops the database. The database has its
+/// own session and writes to a file, so it is not affected.
+fn end_old_supervisor(directory: &Path) -> io::Result<()> {
+    let status = match call(directory, &json!({ "verb": "status" })) {
+        Err(error)
+            if matches!(
+                error.kind(),
+                ErrorKind::NotFound | ErrorKind::ConnectionRefused
+            ) =>
+        {
+            return Ok(());
+        }
+        status => status?,
+    };
+    let process = Life::of(status.resident_pid);
+    if status.stopping {
+        // A new supervisor would send a second SIGTERM, which can interrupt the database's save.
+        let timeout_ms = STOP_TIMEOUT.as_millis();
+        call(
+            directory,
+            &json!({ "verb": "stop", "timeout_ms": timeout_ms }),
+        )?;
+    }
+    let Some(process) = process else {
+        let pid = status.resident_pid;
+        return Err(io::Error::other(format!(
+            "its process {pid} is not visible from here; kill it with SIGKILL"
+        )));
+    };
+    process.signal(Signal::KILL)?;
+    // The kernel releases this lock when the process has exited.
+    File::open(directory.join("resident.lock"))?.lock()
+}
+
+fn call(directory: &Path, request: &Value) -> io::Result<Status> {
+    let mut stream = UnixStream::connect(directory.join("resident.sock"))?;
+    stream.set_read_timeout(Some(STOP_TIMEOUT + RESPONSE_TIMEOUT))?;
+    stream.write_all(format!("{request}\n").as_bytes())?;
+    let mut line = String::new();
+    BufReader::new(stream).read_line(&mut line)?;
+    Ok(serde_json::from_str::<Response>(&line)?.status)
+}

@@ -1,0 +1,483 @@
+//! The verbs that work on this host's own files and processes: `serve`, `run-database`, `adopt`, `doctor`, `cluster
+//! init`, `cluster join`. What they print, and with which status they end.
+
+mod compat;
+
+use std::fmt::Display;
+use std::io::IsTerminal;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use aegis_updates_cli as cli;
+use aegis_updates_cli::output::term;
+use aegis_updates_cli::output::term::note;
+use aegis_updates_cli::{
+    Cli, ClusterVerb, ClusterVerbs, Exit, Format, Globals, NodeVerb, NodeVerbs, ServeArgs, Verb,
+};
+use aegis_updates_core::access::secret::JoinTicket;
+use aegis_updates_host::supervisor;
+use aegis_updates_raft::pki::Authority;
+use aegis_updates_server::config::check::check;
+use aegis_updates_server::config::database::Manager;
+use aegis_updates_server::config::load::load;
+use aegis_updates_server::config::{Config, DEFAULT_PATH, LogFormat};
+use aegis_updates_server::daemon::adopt::Wanted;
+use aegis_updates_server::daemon::recover::Survivor;
+use aegis_updates_server::daemon::{Error, Options, adopt, form, host, serve as daemon};
+pub use compat::{init, run_database};
+use serde_json::json;
+use tracing_subscriber::EnvFilter;
+
+use crate::config::command::note_loopback;
+
+/// Carries out any verb.
+pub async fn run(cli: Cli) -> Exit {
+    let Cli { globals, verb, .. } = cli;
+    match verb {
+        Verb::Config(verb) => crate::config::command::run(&verb, host::problems),
+        Verb::Serve(args) => serve(args).await,
+        Verb::RunDatabase {
+            config,
+            detach,
+            foreground,
+        } => run_supervisor(&config, detach, foreground).await,
+        Verb::DataHelper {
+            config,
+            job,
+            isolated,
+        } => match aegis_updates_server::daemon::data_helper::run(&config, &job, isolated).await {
+            Ok(()) => Exit::Reached,
+            Err(why) => failed(Exit::Internal, why),
+        },
+        Verb::Adopt { config, port, name } => adopt(Wanted { port, name, config }),
+        Verb::Doctor { config } => doctor(&config).await,
+        Verb::Cluster(ClusterVerbs::Cluster(ClusterVerb::Init {
+            config,
+            ca_certificate,
+            ca_key,
+        })) => match ca_certificate.zip(ca_key).map(own_authority).transpose() {
+            Ok(given) => init_with_ca(&config, given, &globals),
+            Err(why) => failed(Exit::Configuration, why),
+        },
+        Verb::Cluster(ClusterVerbs::Cluster(ClusterVerb::Recover { config })) => {
+            recover(&config, &globals)
+        }
+        Verb::Cluster(ClusterVerbs::Cluster(ClusterVerb::Join {
+            config,
+            join_token_file,
+        })) => join(&config, &join_token_file, &globals).await,
+        Verb::Node(NodeVerbs::Node(NodeVerb::Leave { config })) => leave(&config, &globals).await,
+        verb => cli::run(globals, verb).await,
+    }
+}
+
+/// Writes the configuration for the database that runs here.
+fn adopt(wanted: Wanted) -> Exit {
+    let path = wanted.config.clone();
+    let adopted = match adopt::adopt(&wanted) {
+        Ok(adopted) => adopted,
+        Err(why) => return failed(Exit::Refused, why),
+    };
+    adopted.found.iter().for_each(|line| note!("{line}"));
+    if path.exists() {
+        term::data(adopted.config.trim_end());
+        let why = format!(
+            "{} already exists and was not overwritten; the generated configuration is printed above",
+            path.display()
+        );
+        return failed(Exit::Refused, why);
+    }
+    if let Err(error) = adopted.write(&path) {
+        return failed(Exit::Storage, format!("{error}: {}", error.source));
+    }
+    let shown = path.display();
+    note!("Wrote {shown}. The database was not changed and is still running.");
+    let flag = flag(&path);
+    note!(
+        "Next, run `aegis-updates doctor{flag}`. Then run `aegis-updates cluster init{flag}` on the \
+         first host, or `aegis-updates cluster join{flag} --join-token-file FILE` on the others."
+    );
+    Exit::Reached
+}
+
+/// How this host's daemon is started, as the package sets it up or by hand.
+fn starts(config: &Path, systemctl_verb: &str) -> String {
+    let is_unit = Path::new("/run/systemd/system").is_dir()
+        && Path::new("/usr/lib/systemd/system/aegis-updates.service").exists();
+    match is_unit && config == Path::new(DEFAULT_PATH) {
+        true => format!("systemctl {systemctl_verb} aegis-updates"),
+        false => format!("aegis-updates serve{}", flag(config)),
+    }
+}
+
+/// What else is to be typed where the configuration lies elsewhere.
+fn flag(config: &Path) -> String {
+    match config == Path::new(DEFAULT_PATH) {
+        true => String::new(),
+        false => format!(" --config {}", config.display()),
+    }
+}
+
+/// Nothing of it can be taken back, and who asks for it in vain learns what it would do.
+async fn leave(path: &Path, globals: &Globals) -> Exit {
+    let Ok(config) = read(path) else {
+        return Exit::Configuration;
+    };
+    let (node, data) = (&config.node.name, config.node.data_dir.display());
+    if !globals.yes {
+        note!(
+            "This deletes {data}, including this host's copy of the cluster state. First run \
+             `aegis-updates cluster remove {node}` on another member and stop the daemon on this \
+             host. Then run this command again with `--yes`."
+        );
+        return Exit::Refused;
+    }
+    match aegis_updates_server::daemon::leave::leave(&config).await {
+        Ok(removed) => {
+            note!(
+                "Removed {}. The database was not stopped.",
+                removed.join(" and ")
+            );
+            if config.database.manager.unwrap_or(Manager::Own) == Manager::Own {
+                note!(
+                    "warning: the database will not be restarted after a crash unless systemd or PM2 manages it"
+                );
+            }
+            Exit::Reached
+        }
+        Err(why) => failed(Exit::Refused, why),
+    }
+}
+
+async fn doctor(path: &Path) -> Exit {
+    let Ok(config) = read(path) else {
+        return Exit::Configuration;
+    };
+    let findings = aegis_updates_server::daemon::doctor::examine(&config, path).await;
+    let mut exit = Exit::Reached;
+    for finding in findings {
+        match finding.wrong {
+            None => term::data(&format!("ok   {}", finding.about)),
+            Some(wrong) => {
+                exit = Exit::Configuration;
+                term::data(&format!("FAIL {}: {wrong}", finding.about));
+            }
+        }
+    }
+    exit
+}
+
+/// Runs the daemon until a signal.
+pub async fn serve(args: ServeArgs) -> Exit {
+    let ServeArgs {
+        config: path,
+        join,
+        dev,
+        data_dir,
+        listen,
+        insecure_plaintext,
+    } = args;
+    let Ok(mut config) = read(&path) else {
+        return Exit::Configuration;
+    };
+    if let Some(data_dir) = data_dir {
+        config.node.data_dir = data_dir;
+    }
+    if let Some(listen) = listen {
+        config.listen.api = listen;
+    }
+    config.listen.insecure_plaintext |= insecure_plaintext;
+    if !sound(&config) {
+        return Exit::Configuration;
+    }
+    if dev && let Err(exit) = form_alone(&config) {
+        return exit;
+    }
+    let join = match join.as_deref().map(ticket).transpose() {
+        Ok(join) => join,
+        Err(exit) => return exit,
+    };
+    if let Err(error) = log(&config) {
+        return failed(Exit::Configuration, error);
+    }
+    let options = Options {
+        config_path: path,
+        join,
+    };
+    match daemon::serve(config, options).await {
+        Ok(()) => Exit::Reached,
+        Err(error) => failed(exit_of(&error), error),
+    }
+}
+
+/// Typed on three hosts it would make three clusters, of which each takes its database down without asking the others.
+fn form_alone(config: &Config) -> Result<(), Exit> {
+    if !config.listen.members.ip().is_loopback() {
+        let why = "--dev runs a single-host cluster, so listen.members must be a loopback address; to \
+                   create a multi-host cluster, run `aegis-updates cluster init`";
+        return Err(failed(Exit::Configuration, why));
+    }
+    match form::init(config, None) {
+        Ok(formed) => {
+            let cluster = &formed.identity.cluster;
+            note!("Created single-host cluster {cluster}. Admin token (shown only once):");
+            term::data(formed.token.reveal());
+            Ok(())
+        }
+        Err(form::Error::Member { cluster, .. }) => {
+            note!("Using existing cluster {cluster}. Its tokens are unchanged.");
+            Ok(())
+        }
+        Err(error) => Err(failed_to_form(error)),
+    }
+}
+
+/// The supervisor of this host's database. `detach`: it becomes nobody's child, so that whoever ends the daemon with all
+/// below it does not find it.
+async fn run_supervisor(path: &Path, detach: bool, foreground: bool) -> Exit {
+    if detach {
+        let program = std::env::current_exe().map(std::process::Command::new);
+        let again = program.and_then(|mut program| {
+            let command = program.args(["run-database", "--config"]).arg(path);
+            command.spawn()
+        });
+        return match again {
+            Ok(_) => Exit::Reached,
+            Err(error) => failed(Exit::Internal, error),
+        };
+    }
+    let own = path.to_owned();
+    let read: supervisor::Read = Arc::new(move || {
+        // The lines below the first quote the file, with whatever secret stands there.
+        let first = |error: String| error.lines().next().unwrap_or_default().to_owned();
+        let config = load(&own, std::env::vars()).map_err(|error| first(error.to_string()))?;
+        let settings = host::supervisor_settings(&config);
+        let settings = settings.map_err(|error| error.to_string())?;
+        Ok(supervisor::Settings {
+            foreground,
+            ..settings
+        })
+    });
+    let settings = match read() {
+        Ok(settings) => settings,
+        Err(error) => return failed(Exit::Configuration, error),
+    };
+    match supervisor::run(settings, read).await {
+        Ok(()) => Exit::Reached,
+        Err(error) => failed(Exit::Internal, error),
+    }
+}
+
+fn own_authority((certificate, key): (PathBuf, PathBuf)) -> Result<Authority, String> {
+    let read = |path: &Path| {
+        let text = std::fs::read_to_string(path);
+        text.map_err(|error| format!("failed to read {}: {error}", path.display()))
+    };
+    let given = Authority::given(&read(&certificate)?, &read(&key)?, form::wall_now());
+    given.map_err(|error| error.to_string())
+}
+
+/// Has the cluster go on from this host alone.
+fn recover(path: &Path, globals: &Globals) -> Exit {
+    let Some(config) = read_sound(path) else {
+        return Exit::Configuration;
+    };
+    let survivor = match Survivor::find(&config) {
+        Ok(survivor) => survivor,
+        Err(why) => return failed(Exit::Refused, why),
+    };
+    let others = survivor.others();
+    if !others.is_empty() {
+        let others = others.join(" and ");
+        let why = format!(
+            "recovery is not needed: this host can reach {others}, and together they form a majority. \
+             Run `aegis-updates status` on {others} and `aegis-updates doctor` here to check whether \
+             this host was removed or its clock is wrong. To recover from this host anyway, stop \
+             the other daemons first"
+        );
+        return failed(Exit::Refused, why);
+    }
+    let newest = survivor.newest().map_or_else(
+        || "An earlier recovery was interrupted. This run completes it.".to_owned(),
+        |(term, index)| format!("This host's last log entry is {index}, in term {term}."),
+    );
+    let what = format!(
+        "{newest}\n\
+         Recovery makes this host the only voter and cannot be undone. Changes that had not reached \
+         this host are lost, and every other member must join again.\n\
+         If several hosts survive, compare them and recover only the one with the highest term, \
+         then the highest entry."
+    );
+    if let Err(failure) = cli::typed(globals.yes, &what, survivor.cluster()) {
+        return failed(Exit::Refused, failure);
+    }
+    if let Err(why) = survivor.go_on() {
+        return failed(
+            Exit::Storage,
+            format!("recovery did not finish: {why}; it is safe to run this command again"),
+        );
+    }
+    let start = starts(path, "start");
+    note!(
+        "Recovered the cluster with this host as its only voter. Next steps:\n  \
+         1. Start the daemon: `{start}`\n  \
+         2. If a roll was running, pause it immediately: `aegis-updates plan pause`\n  \
+         3. Remove every other member, including survivors: `aegis-updates cluster remove NODE`\n  \
+         4. Rejoin each survivor: run `aegis-updates cluster join-token` here, then \
+         `aegis-updates cluster join --join-token-file FILE` there with its daemon stopped\n  \
+         5. If a lost disk could still be read, rotate the CA: `aegis-updates cluster rotate-ca`"
+    );
+    Exit::Reached
+}
+
+/// Forms a cluster on this host; the daemon begins it when it starts.
+fn init_with_ca(path: &Path, given: Option<Authority>, globals: &Globals) -> Exit {
+    let Some(config) = read_sound(path) else {
+        return Exit::Configuration;
+    };
+    match form::init(&config, given) {
+        Ok(formed) => {
+            let cluster = &formed.identity.cluster;
+            let fingerprint = formed.ca_fingerprint;
+            match globals.output {
+                Format::Json | Format::Yaml => print_json(&json!({
+                    "cluster": cluster,
+                    "node": formed.identity.node,
+                    "token": formed.token.reveal(),
+                    "ca_fingerprint": fingerprint,
+                })),
+                Format::Table | Format::Name => {
+                    note_loopback(&config);
+                    note!(
+                        "Created cluster {cluster}. Start the daemon on this host: `{}`",
+                        starts(path, "enable --now")
+                    );
+                    note!(
+                        "The admin token is written to standard output. It cannot be shown again."
+                    );
+                    term::data(formed.token.reveal());
+                }
+            }
+            Exit::Reached
+        }
+        Err(error) => failed_to_form(error),
+    }
+}
+
+/// Makes this host a member; its daemon takes part when it starts.
+pub async fn join(path: &Path, token_file: &Path, globals: &Globals) -> Exit {
+    let Some(config) = read_sound(path) else {
+        return Exit::Configuration;
+    };
+    let ticket = match ticket(token_file) {
+        Ok(ticket) => ticket,
+        Err(exit) => return exit,
+    };
+    match form::join(&config, &ticket).await {
+        Ok(identity) => {
+            match globals.output {
+                Format::Json | Format::Yaml => print_json(&json!({
+                    "cluster": identity.cluster,
+                    "node": identity.node,
+                    "member": identity.member,
+                })),
+                Format::Table | Format::Name => note!(
+                    "{} is now member {} of cluster {}. Start the daemon on this host: `{}`",
+                    identity.node,
+                    identity.member,
+                    identity.cluster,
+                    starts(path, "enable --now")
+                ),
+            }
+            if config.node.joins_watched {
+                let node = &config.node.name;
+                note!("The node is observe-only until you run `aegis-updates node arm {node}`.");
+            }
+            Exit::Reached
+        }
+        Err(error) => failed_to_form(error),
+    }
+}
+
+fn failed_to_form(error: form::Error) -> Exit {
+    let exit = match &error {
+        form::Error::Refused(_) | form::Error::Member { .. } | form::Error::Owned { .. } => {
+            Exit::Refused
+        }
+        form::Error::Origins(_) => Exit::Configuration,
+        form::Error::Unreachable(_) => Exit::Unavailable,
+        form::Error::Identity(_)
+        | form::Error::Credentials(_)
+        | form::Error::Directories(_)
+        | form::Error::Former(_) => Exit::Storage,
+    };
+    failed(exit, error)
+}
+
+fn exit_of(error: &Error) -> Exit {
+    match error.exit_code() {
+        aegis_updates_server::daemon::EXIT_CONFIGURATION => Exit::Configuration,
+        aegis_updates_server::daemon::EXIT_STORAGE => Exit::Storage,
+        _ => Exit::Internal,
+    }
+}
+
+fn read(path: &Path) -> Result<Config, ()> {
+    load(path, std::env::vars()).map_err(|error| note!("error: {error}"))
+}
+
+fn read_sound(path: &Path) -> Option<Config> {
+    read(path).ok().filter(sound)
+}
+
+fn sound(config: &Config) -> bool {
+    let problems = check(config);
+    for problem in &problems {
+        note!("error: {problem}");
+    }
+    problems.is_empty()
+}
+
+fn ticket(path: &Path) -> Result<JoinTicket, Exit> {
+    let text = std::fs::read_to_string(path).map_err(|error| {
+        let why = format!("failed to read {}: {error}", path.display());
+        failed(Exit::Usage, why)
+    })?;
+    text.parse().map_err(|_| {
+        let why = format!(
+            "{} does not contain a valid join token; create one with \
+             `aegis-updates cluster join-token`",
+            path.display()
+        );
+        failed(Exit::Usage, why)
+    })
+}
+
+/// openraft warns of each request that has no answer, twenty times a second while a member is away; the network room
+/// says that once. Its errors stay, and a filter that names it counts.
+const QUIET: &str = "openraft=error";
+
+fn log(config: &Config) -> Result<(), String> {
+    let filter = format!("{QUIET},{}", compat::log_filter(&config.log.filter));
+    let filter =
+        EnvFilter::try_new(filter).map_err(|error| format!("invalid log.filter: {error}"))?;
+    let lines = tracing_subscriber::fmt()
+        .with_env_filter(filter)
+        .with_writer(std::io::stderr);
+    let terminal = std::io::stderr().is_terminal();
+    let begun = match config.log.format {
+        LogFormat::Auto if terminal => lines.try_init(),
+        LogFormat::Text => lines.with_ansi(terminal).try_init(),
+        LogFormat::Auto | LogFormat::Json => lines.json().try_init(),
+    };
+    begun.map_err(|error| format!("failed to initialize logging: {error}"))
+}
+
+fn print_json(value: &serde_json::Value) {
+    term::data(&value.to_string());
+}
+
+fn failed(exit: Exit, why: impl Display) -> Exit {
+    note!("error: {why}");
+    exit
+}

@@ -1,0 +1,14 @@
+//! Forms or joins a cluster, and runs the daemon inside the calling program.
+
+pub mod command;
+
+pub use aegis_updates_server::daemon::serve::serve;
+pub use aegis_updates_server::daemon::{
+    DataDirectory, EXIT_CONFIGURATION, EXIT_STORAGE, Error, FormError, Formed, HostError, Identity,
+    Options, init, join, supervisor_settings,
+};
+// Names from an earlier release.
+#[doc(hidden)]
+pub use aegis_updates_server::daemon::{
+    DataDirectory as Places, supervisor_settings as resident_settings,
+};

@@ -1,0 +1,291 @@
+//! What a roll costs for each node with ten nodes and with a thousand, and what a long history costs: one real member with
+//! the real decision, and hosts that are played. `cargo xtask bench` runs both.
+
+use std::time::Duration;
+
+use aegis_updates_core::access::principal::Role;
+use aegis_updates_core::base::ids::{MemberId, NodeName, PlanId};
+use aegis_updates_core::decision::decide::decide;
+use aegis_updates_core::fleet::intent::{Permit, PermitKind};
+use aegis_updates_core::fleet::observation::{Answer, Database, Observation, Rejoin, Report};
+use aegis_updates_core::plans::plan::Status;
+use aegis_updates_core::plans::progress::Step;
+use aegis_updates_core::plans::strategy::Strategy;
+use aegis_updates_core::state_machine::commands::{
+    AcceptPermit, CancelPlan, ChangeSettings, Command, ExecutePlan, Tick,
+};
+use aegis_updates_core::state_machine::snapshots::fence;
+use aegis_updates_server::control::machine::encode_submission;
+use aegis_updates_server::control::service::Service as _;
+use aegis_updates_server::control::snapshots;
+use aegis_updates_testbed::in_process::rig::{ME, Rig};
+use aegis_updates_testbed::in_process::scene::{healthy, old, secret_of, spec, submission};
+use rustix::time::{ClockId, clock_gettime};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use super::http::Ask;
+
+const STEPS: [Step; 7] = [
+    Step::BackingUp,
+    Step::Draining,
+    Step::Swapping,
+    Step::Restarting,
+    Step::Verifying,
+    Step::Rejoining,
+    Step::Soaking,
+];
+const FEW: u64 = 10;
+const NODES: u64 = 1_000;
+const SECOND: Duration = Duration::from_secs(1);
+
+pub struct Roll {
+    pub rig: Rig,
+    log_bytes: usize,
+    heard: Instant,
+    /// Of each step.
+    pub pace: Duration,
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "a measurement: `cargo xtask bench`"]
+async fn nodes() {
+    let mut few = Roll::of(FEW, Duration::ZERO).await;
+    let mut many = Roll::of(NODES, Duration::ZERO).await;
+    let (mut few_ms, began) = (0.0, cpu_ms());
+    let plan = many.stage().await;
+    // As many nodes in all, since one roll of ten is over before the store has once written its tables; and by turns,
+    // since a machine is not always equally fast.
+    for _ in 0..NODES / FEW {
+        let began = cpu_ms();
+        few.play().await;
+        few_ms += cpu_ms() - began;
+        for _ in 0..FEW {
+            many.next().await;
+        }
+    }
+    let many_ms = cpu_ms() - began - few_ms;
+    assert_eq!(many.rig.state().plans[&plan].status, Status::Completed);
+    for (nodes, roll, used_ms) in [(FEW, few, few_ms), (NODES, many, many_ms)] {
+        let (bytes, cpu_ms) = (roll.log_bytes / NODES as usize, used_ms / NODES as f64);
+        roll.rig.end().await;
+        println!("measure growth: bytes_{nodes}={bytes} cpu_ms_{nodes}={cpu_ms:.2}");
+    }
+}
+
+/// For whoever wants to look at it with the command line or a browser. `MINUTES`: so long instead.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "an hour: `cargo xtask measure crowd`"]
+async fn an_hour_with_a_thousand_nodes() {
+    let minutes = std::env::var("MINUTES").map_or(60, |minutes| minutes.parse().unwrap());
+    let mut roll = Roll::of(1_000, SECOND * 60 * minutes / 1_000 / STEPS.len() as u32).await;
+    println!(
+        "http://{} with the token {}",
+        roll.rig.api,
+        secret_of(Role::Operator)
+    );
+    roll.play().await;
+    roll.rig.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "a measurement: `cargo xtask bench`"]
+async fn history() {
+    let rig = Rig::of(3).await;
+    let (stop, stopped) = watch::channel(false);
+    let approves = tokio::spawn(snapshots::approve(rig.member_service.clone(), stopped));
+    for plan in (1..=100_000).map(PlanId) {
+        rig.create(spec(None, Strategy::default())).await;
+        rig.must(
+            ME,
+            ExecutePlan {
+                plan,
+                revision: None,
+                basis: None,
+            }
+            .into(),
+        )
+        .await;
+        rig.must(ME, CancelPlan { plan }.into()).await;
+        while fence(&rig.state()).is_some() {
+            tokio::task::yield_now().await;
+        }
+    }
+    drop(stop);
+    approves.await.unwrap();
+    let mut took = Vec::new();
+    for _ in 0..1_000 {
+        let began = Instant::now();
+        assert_eq!(Ask::get("/summary").send(&rig.api).await.status, 200);
+        took.push(began.elapsed());
+    }
+    took.sort_unstable();
+    let began = Instant::now();
+    let rig = rig.restart().await;
+    let (status_ms, restart_ms) = (took[990].as_secs_f64() * 1e3, began.elapsed().as_millis());
+    println!("measure growth: status_ms={status_ms:.2} restart_ms={restart_ms}");
+    rig.end().await;
+}
+
+impl Roll {
+    pub async fn of(nodes: u64, pace: Duration) -> Self {
+        let rig = Rig::of(nodes).await;
+        // Nobody approves one here.
+        let no_snapshots = ChangeSettings {
+            snapshot_every: Some(0),
+            ..ChangeSettings::default()
+        };
+        rig.must(ME, no_snapshots.into()).await;
+        rig.hear();
+        Self {
+            rig,
+            log_bytes: 0,
+            heard: Instant::now(),
+            pace,
+        }
+    }
+
+    async fn play(&mut self) {
+        let plan = self.stage().await;
+        while self.rig.state().live_plan().is_some() {
+            self.next().await;
+        }
+        assert_eq!(self.rig.state().plans[&plan].status, Status::Completed);
+    }
+
+    /// A plan begins, and every node gets its release.
+    pub async fn stage(&mut self) -> PlanId {
+        let names: Vec<NodeName> = self.rig.state().nodes.keys().cloned().collect();
+        self.rig.create(spec(None, Strategy::default())).await;
+        let plan = PlanId(self.rig.state().head.next_plan);
+        let (revision, basis) = (None, None);
+        self.rig
+            .must(
+                ME,
+                ExecutePlan {
+                    plan,
+                    revision,
+                    basis,
+                }
+                .into(),
+            )
+            .await;
+        for name in &names {
+            let (rollback_target, answer) = (old(), Answer::Staged);
+            self.report(name, healthy(), Report::Preflight { rollback_target })
+                .await;
+            self.report(
+                name,
+                healthy(),
+                Report::Answered {
+                    answer,
+                    acted: false,
+                },
+            )
+            .await;
+        }
+        plan
+    }
+
+    /// Updates the node whose turn it is.
+    pub async fn next(&mut self) {
+        let (replica, state) = (self.rig.member_service.replica(), self.rig.state());
+        let decided = decide(
+            &state,
+            &replica.evidence().view(&state, &replica.consensus()),
+        );
+        let Some(Command::Grant(grant)) = decided.proposal else {
+            panic!("{decided:?}");
+        };
+        // As the leader's loop does: who keeps a state has the next entry copy a part of it.
+        drop(state);
+        let name = grant.node.clone();
+        self.put(ME, grant.into()).await;
+        self.update(&name).await;
+    }
+
+    async fn update(&mut self, name: &NodeName) {
+        let node = self.rig.state().nodes[name].clone();
+        let new = spec(None, Strategy::default()).release.unwrap().binary();
+        let mut database = healthy();
+        for step in STEPS {
+            let kind = match step {
+                Step::BackingUp => Some(PermitKind::Drain),
+                Step::Restarting => Some(PermitKind::Restart),
+                _ => None,
+            };
+            if let Some(kind) = kind {
+                let permit = Permit {
+                    generation: node.generation,
+                    kind,
+                    attempt: 1,
+                };
+                self.put(
+                    node.member,
+                    AcceptPermit {
+                        node: name.clone(),
+                        permit,
+                    }
+                    .into(),
+                )
+                .await;
+            }
+            database.drained = !matches!(step, Step::BackingUp | Step::Soaking);
+            if step == Step::Verifying {
+                (database.digest, database.installed) = (Some(new.digest), Some(new.digest));
+                database.version = Some(new.version.clone());
+            }
+            self.report(name, database.clone(), Report::Entered(step))
+                .await;
+            if !self.pace.is_zero() {
+                sleep(self.pace).await;
+            }
+        }
+        let answer = Answer::Updated {
+            rejoin: Rejoin::Peers,
+        };
+        self.report(
+            name,
+            database,
+            Report::Answered {
+                answer,
+                acted: true,
+            },
+        )
+        .await;
+    }
+
+    async fn report(&mut self, name: &NodeName, database: Database, report: Report) {
+        let node = self.rig.state().nodes[name].clone();
+        let seen = Observation {
+            node: node.name,
+            generation: node.generation,
+            sequence: node.sequence + 1,
+            database,
+            report,
+        };
+        self.put(node.member, seen.into()).await;
+    }
+
+    /// Each second every host is heard, and a tick is committed.
+    async fn put(&mut self, member: MemberId, command: Command) {
+        let mut entries = vec![submission(member, command)];
+        if self.heard.elapsed() >= SECOND {
+            self.heard = Instant::now();
+            self.rig.hear();
+            let mut tick = submission(ME, Tick { previous_ms: 1 }.into());
+            (tick.elapsed_ms, tick.wall_ms) = (1_000, self.rig.member_service.wall_ms());
+            entries.push(tick);
+        }
+        for entry in entries {
+            let bytes = encode_submission(&entry).unwrap();
+            self.log_bytes += bytes.len();
+            self.rig.append_bytes(bytes).await.unwrap();
+        }
+    }
+}
+
+fn cpu_ms() -> f64 {
+    let used = clock_gettime(ClockId::ProcessCPUTime);
+    used.tv_sec as f64 * 1e3 + used.tv_nsec as f64 / 1e6
+}

@@ -1,0 +1,108 @@
+//! What a client is told when nothing came of its write: the server's own word, unless a try was lost before.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use aegis_updates_api::client::{Client, Endpoint, Error, Settings};
+use aegis_updates_api::problem::Problem;
+use aegis_updates_api::{Done, Nothing};
+use aegis_updates_server::http::transport::listen::serve_tcp;
+use axum::http::StatusCode;
+use axum::{Json, Router};
+use serde_json::json;
+use tokio::net::TcpListener;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+/// A member without a leader looks for one for a while before it says so.
+const TAKES: Duration = Duration::from_millis(400);
+
+/// Posts to a member that answers with these codes, one after the other, and stays with the last.
+async fn told(codes: &'static [&'static str], timeout: Duration) -> Error {
+    let asked = Arc::new(AtomicUsize::new(0));
+    let answer = move || {
+        let number = asked.fetch_add(1, Ordering::Relaxed).min(codes.len() - 1);
+        async move {
+            sleep(TAKES).await;
+            let told = Problem {
+                success: false,
+                error: "the member's own word".to_owned(),
+                code: codes[number].to_owned(),
+                details: json!({}),
+                remedy: String::new(),
+            };
+            (StatusCode::SERVICE_UNAVAILABLE, Json(told))
+        }
+    };
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let address = listener.local_addr().expect("an address");
+    let stop = CancellationToken::new();
+    let member = Router::new().fallback(answer);
+    let serving = tokio::spawn(serve_tcp(listener, None, member, stop.clone()));
+    let client = Client::new(Settings {
+        endpoints: vec![Endpoint::Url(format!("http://{address}"))],
+        timeout,
+        ..Settings::default()
+    });
+    let client = client.expect("a client");
+    let outcome = client.post::<Done>("/plans/p-1/pause", &Nothing {}).await;
+    stop.cancel();
+    serving.await.expect("it ends");
+    outcome.expect_err("nobody leads")
+}
+
+fn code(error: &Error) -> &str {
+    match error {
+        Error::Refused(refused) => &refused.body.code,
+        _ => "",
+    }
+}
+
+/// Nothing was changed, and nothing else is said.
+#[tokio::test]
+async fn lost_or_refused_the_server_s_own_word_is_repeated() {
+    // Enough for one answer and a part of the next.
+    let error = told(&["no_leader"], TAKES * 9 / 4).await;
+    assert_eq!(code(&error), "no_leader", "{error}");
+    assert!(error.to_string().contains("the member's own word"));
+}
+
+/// Of the first try nobody knows; that the second changed nothing says nothing of the first.
+#[tokio::test]
+async fn a_doubt_is_not_covered_by_a_later_refusal() {
+    for later in [
+        &["outcome_unknown", "no_leader"],
+        &["outcome_unknown", "quorum_lost"],
+    ] {
+        let error = told(later, TAKES * 5).await;
+        assert_eq!(code(&error), "outcome_unknown", "{error}");
+    }
+}
+
+/// `frozen_endpoint`: it takes connections, as the kernel does for a process that stands still, and says nothing.
+#[tokio::test]
+async fn frozen_endpoint_a_frozen_member_leaves_the_others_their_share_of_the_time() {
+    let frozen = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let endpoint = |listener: &TcpListener| {
+        let address = listener.local_addr().expect("an address");
+        Endpoint::Url(format!("http://{address}"))
+    };
+    let client = Client::new(Settings {
+        endpoints: vec![endpoint(&frozen), endpoint(&listener)],
+        timeout: Duration::from_secs(2),
+        ..Settings::default()
+    });
+    let stop = CancellationToken::new();
+    let member = Router::new().fallback(async || Json(json!({ "changed": true })));
+    let serving = tokio::spawn(serve_tcp(listener, None, member, stop.clone()));
+    let told: Done = client
+        .expect("a client")
+        .ask("/whoami")
+        .await
+        .expect("heard");
+    assert!(told.changed);
+    stop.cancel();
+    serving.await.expect("it ends");
+}

@@ -1,0 +1,116 @@
+//! The API's description of itself: it has every route, refers to nothing that is not there, and names what the plans
+//! have.
+
+use std::collections::BTreeSet;
+
+use aegis_updates_core::base::failure::Class;
+use aegis_updates_core::plans::progress::Step;
+use serde_json::Value;
+
+use super::{Face, PREFIX, ROUTES};
+
+async fn document() -> Value {
+    let told = Face::new().get_document().await;
+    assert_eq!(told["openapi"], "3.1.0");
+    told
+}
+
+#[tokio::test]
+async fn the_document_has_every_route_and_no_other() {
+    let document = document().await;
+    let mut described = BTreeSet::new();
+    let paths = document["paths"].as_object().expect("paths");
+    for (path, item) in paths {
+        for (method, operation) in item.as_object().expect("methods") {
+            described.insert((method.to_ascii_uppercase(), path.clone()));
+            let answers = operation["responses"].as_object().expect("answers");
+            assert!(answers.keys().any(|status| status.starts_with('2')));
+            for status in ["400", "401", "403", "429", "503"] {
+                assert!(answers.contains_key(status), "{method} {path} {status}");
+            }
+            for (status, answer) in answers {
+                assert!(answer["content"].is_object(), "{method} {path} {status}");
+            }
+            assert!(operation["security"].is_array(), "{method} {path}");
+            let named = operation["parameters"].as_array().expect("parameters");
+            let named = named.iter().filter(|parameter| parameter["in"] == "path");
+            assert_eq!(named.count(), path.matches('{').count(), "{path}");
+        }
+    }
+    let routes = ROUTES.iter().map(|route| {
+        let path = format!("{PREFIX}{}", route.path);
+        (route.method.to_string(), path)
+    });
+    assert_eq!(described, routes.collect());
+}
+
+#[tokio::test]
+async fn whatever_the_document_refers_to_is_there() {
+    let document = document().await;
+    let mut references = Vec::new();
+    collect(&document, &mut references);
+    assert!(references.len() > 100);
+    for reference in references {
+        let place = reference.strip_prefix('#').expect("in the document itself");
+        assert!(document.pointer(place).is_some(), "{reference}");
+    }
+}
+
+fn collect(value: &Value, references: &mut Vec<String>) {
+    match value {
+        Value::Object(fields) => {
+            let reference = fields.get("$ref").and_then(Value::as_str);
+            references.extend(reference.map(str::to_owned));
+            fields.values().for_each(|field| collect(field, references));
+        }
+        Value::Array(elements) => elements
+            .iter()
+            .for_each(|element| collect(element, references)),
+        _ => {}
+    }
+}
+
+#[tokio::test]
+async fn the_document_names_no_version_of_the_product() {
+    let text = document().await.to_string();
+    assert!(!text.contains(env!("CARGO_PKG_VERSION")));
+}
+
+#[tokio::test]
+async fn closed_lists_are_described_as_they_are() {
+    let document = document().await;
+    let listed = |name: &str| -> BTreeSet<String> {
+        let choices = &document["components"]["schemas"][name]["enum"];
+        serde_json::from_value(choices.clone()).expect("a list")
+    };
+    let classes = Class::ALL.map(|class| class.code().to_owned());
+    assert_eq!(listed("FailureClass"), classes.into());
+    let steps = Step::OF_ROLL.into_iter().chain([Step::Drained]);
+    let steps: BTreeSet<String> = steps.map(|step| step.name().to_owned()).collect();
+    assert_eq!(listed("Step"), steps);
+    let edges = aegis_updates_core::plans::plan::EDGES.iter();
+    let statuses = edges.flat_map(|(from, _, to)| [from.to_string(), to.to_string()]);
+    assert_eq!(listed("PlanStatus"), statuses.collect());
+}
+
+/// Routes are added to a router in few places only: from the table, its description and the web page's files, which tell
+/// nothing of the cluster; and the probes.
+#[test]
+fn no_route_is_added_beside_the_table() {
+    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/src/http");
+    let mut added = Vec::new();
+    for file in std::fs::read_dir(source).expect("the source is there") {
+        let path = file.expect("an entry").path();
+        assert!(path.is_file(), "{path:?} is not looked into");
+        let text = std::fs::read_to_string(&path).expect("a source file");
+        let ways = [".route(", ".route_service(", ".nest", ".merge("];
+        let count: usize = ways.iter().map(|way| text.matches(way).count()).sum();
+        if count > 0 {
+            let name = path.file_name().expect("a name").to_string_lossy();
+            added.push((name.into_owned(), count));
+        }
+    }
+    added.sort();
+    let expected = [("probes.rs".to_owned(), 4), ("router.rs".to_owned(), 3)];
+    assert_eq!(added, expected);
+}

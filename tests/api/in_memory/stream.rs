@@ -1,0 +1,70 @@
+//! A route says how it takes the body of its request, and may do so while it still arrives.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::time::Duration;
+
+use aegis_updates_api::{Done, Nothing};
+use aegis_updates_core::access::principal::{Principal, Role};
+use aegis_updates_core::base::ids::MemberId;
+use aegis_updates_server::http::call::{Call, Query};
+use aegis_updates_server::http::error::Problem;
+use aegis_updates_server::http::route::{Named, RequestBody, Route};
+use axum::body::{Body, Bytes};
+use axum::http::{HeaderMap, Method, Uri};
+use futures_util::stream::{self, StreamExt as _};
+use tokio::time::{Instant, timeout};
+
+use super::Face;
+
+/// The body as it comes.
+struct Parts(Body);
+
+impl RequestBody for Parts {
+    fn described() -> Named {
+        Named::of::<Nothing>()
+    }
+
+    async fn read(_: &mut Call, body: Body) -> Result<Self, Problem> {
+        Ok(Self(body))
+    }
+}
+
+async fn look_at_the_first(_: Call, parts: Parts) -> Result<Done, Problem> {
+    let first = parts.0.into_data_stream().next().await;
+    let changed = first.is_some_and(|first| first.is_ok());
+    Ok(Done { changed })
+}
+
+#[tokio::test]
+async fn a_route_can_answer_before_its_body_has_ended() {
+    let summary = "Look at the first part";
+    let route = Route::new(
+        Method::POST,
+        "/parts",
+        Role::Operator,
+        summary,
+        look_at_the_first,
+    );
+    let call = Call {
+        api: Face::new().api,
+        arrived: Instant::now(),
+        principal: Principal::Host {
+            member: MemberId(1),
+            person: None,
+        },
+        method: Method::POST,
+        uri: Uri::from_static("/parts"),
+        params: BTreeMap::new(),
+        headers: HeaderMap::new(),
+        query: Query::of("", &route).expect("there is none"),
+        reason: None,
+        request: None,
+    };
+    let first = Ok::<_, Infallible>(Bytes::from_static(b"first"));
+    let endless = stream::iter([first]).chain(stream::pending());
+    let answer = (route.handle)(call, Body::from_stream(endless));
+    let answer = timeout(Duration::from_secs(10), answer).await;
+    let answer = answer.expect("the rest is not waited for");
+    assert_eq!(answer.expect("a success").status(), 200);
+}

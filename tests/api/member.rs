@@ -1,0 +1,296 @@
+//! The refusals that another member, its host or a joiner meets. They go over the member listener, with
+//! a member's certificate or, to join, with none; forming is asked by the daemon of this very host.
+
+use aegis_updates_core::access::principal::Principal;
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::duration::Millis;
+use aegis_updates_core::base::ids::MemberId;
+use aegis_updates_core::base::limits::{GRANT_AGE_MAX, NODES_MAX};
+use aegis_updates_core::fleet::intent::{Permit, PermitKind};
+use aegis_updates_core::fleet::observation::{Answer, Notice, Observation, Report};
+use aegis_updates_core::plans::strategy::Strategy;
+use aegis_updates_core::state_machine::commands::{
+    AcceptPermit, Command, FormCluster, JoinCluster, PausePlan, RevertNode, Settings, Tick,
+};
+use aegis_updates_core::state_machine::refusal::Refusal;
+use aegis_updates_core::state_machine::submission::Submission;
+use aegis_updates_raft::network::{JOIN, ask_to_join};
+use aegis_updates_raft::pki::{Request, fingerprint};
+use aegis_updates_server::control::peers::wire::{
+    JoinAnswer, JoinAsk, PermitAnswer, PermitRequest, SubmitAnswer, SubmitAsk,
+};
+use aegis_updates_server::control::peers::{client, wire};
+use aegis_updates_server::control::service::WriteError;
+use aegis_updates_testbed::in_process::rig::{LATE, ME, Rig};
+use aegis_updates_testbed::in_process::scene::{
+    PLAN, healthy, join_token, joiner, name, spec, submission,
+};
+use http::Request as Message;
+use hyper::body::Bytes;
+
+use super::stranger::stranger;
+
+const SECOND: MemberId = MemberId(2);
+
+/// What is sent to the member under test.
+pub enum Ask {
+    Join(JoinCluster),
+    /// From the host of the second node.
+    Permit(Permit),
+    Observe(Observation),
+    /// From this member's own daemon.
+    Own(Box<Command>),
+}
+
+impl Ask {
+    pub async fn send(self, rig: &Rig) -> Refusal {
+        match self {
+            Self::Join(joiner) => join(rig, joiner).await,
+            Self::Permit(permit) => {
+                let ask = PermitRequest {
+                    node: name(2),
+                    permit,
+                };
+                match over_tls(rig, wire::PERMIT, &ask).await {
+                    PermitAnswer::Err(WriteError::Refused(refusal)) => refusal,
+                    other => panic!("not refused: {other:?}"),
+                }
+            }
+            Self::Observe(observation) => {
+                let ask = SubmitAsk {
+                    actor: Principal::Member { member: SECOND },
+                    reason: None,
+                    request: None,
+                    command: Command::Observe(observation),
+                    within_ms: 5_000,
+                };
+                match over_tls(rig, wire::SUBMIT, &ask).await {
+                    SubmitAnswer::Err(WriteError::Refused(refusal)) => refusal,
+                    other => panic!("not refused: {other:?}"),
+                }
+            }
+            Self::Own(command) => {
+                let replica = rig.member_service.replica();
+                match replica.submit(replica.own(*command)).await {
+                    Err(WriteError::Refused(refusal)) => refusal,
+                    other => panic!("not refused: {other:?}"),
+                }
+            }
+        }
+    }
+}
+
+async fn over_tls<A: serde::Serialize, T: serde::de::DeserializeOwned>(
+    rig: &Rig,
+    path: &str,
+    ask: &A,
+) -> T {
+    let second = stranger(SECOND.0, &rig.authority, &rig.peer).await;
+    let peers = second.member.peer_client();
+    let answer = client::ask(&peers, ME, path, ask, LATE).await.unwrap();
+    second.member.shutdown().await;
+    answer
+}
+
+async fn join(rig: &Rig, joiner: JoinCluster) -> Refusal {
+    let ask = JoinAsk {
+        owned_by: None,
+        joiner,
+        csr_pem: Request::create().unwrap().csr_pem,
+        supports: None,
+    };
+    let request = Message::post(JOIN)
+        .body(Bytes::from(wire::encode(&ask).unwrap()))
+        .unwrap();
+    let ca = fingerprint(&rig.authority.certificate_pem).unwrap();
+    let answer = ask_to_join(&rig.peer, ca, request, LATE).await.unwrap();
+    match wire::decode(answer.body()).unwrap() {
+        JoinAnswer::NotAdmitted(WriteError::Refused(refusal)) => refusal,
+        other => panic!("not refused: {other:?}"),
+    }
+}
+
+pub type Case = (Rig, Ask);
+
+pub async fn not_formed() -> Case {
+    let ask = Ask::Join(joiner(2, Digest::of(b"secret")));
+    (Rig::unformed().await, ask)
+}
+
+pub async fn already_formed() -> Case {
+    let founder = FormCluster {
+        cluster: "another".to_owned(),
+        node: name(1),
+        member: ME,
+        address: String::new(),
+        api: String::new(),
+        peer: String::new(),
+        zone: None,
+        key: None,
+        watched: false,
+        settings: Settings::default(),
+        token: None,
+        version: None,
+    };
+    (
+        Rig::of(1).await,
+        Ask::Own(Box::new(Command::FormCluster(founder))),
+    )
+}
+
+pub async fn bad_join_token() -> Case {
+    let ask = Ask::Join(joiner(2, Digest::of(b"guessed")));
+    (Rig::of(1).await, ask)
+}
+
+pub async fn name_taken() -> Case {
+    let rig = Rig::of(2).await;
+    let secret = Digest::of(b"secret");
+    rig.must(ME, join_token("join-9", secret)).await;
+    let other = JoinCluster {
+        nonce: Digest::of(b"of another host"),
+        ..joiner(2, secret)
+    };
+    (rig, Ask::Join(other))
+}
+
+/// `same_loopback`: hosts apart whose databases are all told as 127.0.0.1.
+pub async fn address_taken() -> Case {
+    let rig = Rig::of(2).await;
+    let secret = Digest::of(b"secret");
+    rig.must(ME, join_token("join-9", secret)).await;
+    let other = JoinCluster {
+        address: joiner(2, secret).address,
+        ..joiner(3, secret)
+    };
+    (rig, Ask::Join(other))
+}
+
+pub async fn too_many_nodes() -> Case {
+    let rig = Rig::of(1).await;
+    let secret = |number: u64| Digest::of(&number.to_be_bytes());
+    let more = 2..=NODES_MAX as u64;
+    let tokens = more
+        .clone()
+        .chain([9_999])
+        .map(|number| submission(ME, join_token(&format!("join-{number}"), secret(number))));
+    rig.must_all(tokens).await;
+    let join = |number| submission(ME, Command::JoinCluster(joiner(number, secret(number))));
+    rig.must_all(more.map(join)).await;
+    (rig, Ask::Join(joiner(9_999, secret(9_999))))
+}
+
+pub async fn stale_generation() -> Case {
+    let rig = Rig::granted().await;
+    let before = rig.permit(PermitKind::Drain, 1);
+    let after = rig.node(2).generation;
+    let revert = Command::RevertNode(RevertNode {
+        node: name(2),
+        after,
+    });
+    rig.must(ME, revert).await;
+    rig.hear();
+    (rig, Ask::Permit(before))
+}
+
+pub async fn stale_report() -> Case {
+    let rig = Rig::of(3).await;
+    let seen = rig.report(2, healthy(), Report::Noticed(Notice::Changed));
+    rig.see(2, healthy(), Report::Noticed(Notice::Changed))
+        .await;
+    (rig, Ask::Observe(seen))
+}
+
+pub async fn foreign_report() -> Case {
+    let rig = Rig::of(3).await;
+    let seen = rig.report(3, healthy(), Report::Noticed(Notice::Changed));
+    (rig, Ask::Observe(seen))
+}
+
+pub async fn permit_answered() -> Case {
+    let rig = Rig::granted().await;
+    let answer = Answer::Returned {
+        reason: "no permit was granted".to_owned(),
+    };
+    let answered = Report::Answered {
+        answer,
+        acted: false,
+    };
+    rig.see(2, healthy(), answered).await;
+    rig.hear();
+    let permit = rig.permit(PermitKind::Drain, 1);
+    (rig, Ask::Permit(permit))
+}
+
+pub async fn begin_out_of_order() -> Case {
+    let rig = Rig::granted().await;
+    rig.hear();
+    let permit = rig.permit(PermitKind::Restart, 1);
+    (rig, Ask::Permit(permit))
+}
+
+/// The other nodes are not even drained.
+pub async fn not_in_step() -> Case {
+    let strategy = Strategy {
+        hard_fork: true,
+        ..Strategy::default()
+    };
+    let rig = Rig::staged_as(strategy).await;
+    rig.must(ME, Command::Grant(rig.grant(2, &[1, 2, 3]))).await;
+    let node = name(2);
+    let permit = rig.permit(PermitKind::Drain, 1);
+    let drain = Command::AcceptPermit(AcceptPermit { node, permit });
+    rig.must(MemberId(2), drain).await;
+    rig.hear();
+    let permit = rig.permit(PermitKind::Restart, 2);
+    (rig, Ask::Permit(permit))
+}
+
+pub async fn begin_repeated() -> Case {
+    let rig = Rig::permitted().await;
+    rig.hear();
+    let permit = rig.permit(PermitKind::Drain, 1);
+    (rig, Ask::Permit(permit))
+}
+
+pub async fn plan_not_in_progress() -> Case {
+    let rig = Rig::granted().await;
+    rig.must(ME, Command::PausePlan(PausePlan { plan: PLAN }))
+        .await;
+    rig.hear();
+    let permit = rig.permit(PermitKind::Drain, 1);
+    (rig, Ask::Permit(permit))
+}
+
+pub async fn take_of_old_term() -> Case {
+    let rig = Rig::granted().await.restart().await;
+    rig.open_term().await;
+    rig.hear();
+    let permit = rig.permit(PermitKind::Drain, 1);
+    (rig, Ask::Permit(permit))
+}
+
+pub async fn take_too_old() -> Case {
+    let rig = Rig::granted().await;
+    let tick = submission(ME, Command::Tick(Tick { previous_ms: 1 }));
+    // One entry moves `run` by two seconds at most.
+    let Millis(age) = GRANT_AGE_MAX;
+    for _ in 0..=age / 2_000 {
+        let late = Submission {
+            elapsed_ms: 2_000,
+            ..tick.clone()
+        };
+        rig.append(&late).await.unwrap();
+    }
+    rig.hear();
+    let permit = rig.permit(PermitKind::Drain, 1);
+    (rig, Ask::Permit(permit))
+}
+
+/// On a host anybody may be at work.
+pub async fn maker_unknown() -> Case {
+    let rig = Rig::of(3).await;
+    super::http::ask_for_approvals(&rig).await;
+    let create = Command::CreatePlan(spec(None, Strategy::default()));
+    (rig, Ask::Own(Box::new(create)))
+}

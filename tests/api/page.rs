@@ -1,0 +1,40 @@
+//! Screenshots of the web page in the middle of a roll of a thousand played hosts, for people to look at.
+
+use std::time::Duration;
+
+use aegis_updates_core::access::principal::Role;
+use aegis_updates_testbed::in_process::scene::secret_of;
+use aegis_updates_testbed::support::browser::Browser;
+
+use super::growth::Roll;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "for people: `cargo xtask measure page`"]
+async fn page() {
+    let browser = Browser::start().await.expect("chromedriver is installed");
+    let mut roll = Roll::of(1_000, Duration::ZERO).await;
+    roll.stage().await;
+    for _ in 0..140 {
+        roll.next().await;
+    }
+    roll.pace = Duration::from_millis(500);
+    // The page draws the last few, and they should have taken their time.
+    for _ in 0..4 {
+        roll.next().await;
+    }
+    let (address, token) = (roll.rig.api.clone(), secret_of(Role::Operator));
+    let goes_on = async {
+        loop {
+            roll.next().await;
+        }
+    };
+    let looks = async {
+        browser.sign_in(&address, &token).await;
+        browser.reads("restarting").await;
+        browser.photograph("thousand-nodes").await;
+    };
+    tokio::select! {
+        () = goes_on => {}
+        () = looks => {}
+    }
+}

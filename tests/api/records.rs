@@ -1,0 +1,93 @@
+//! The refusals around what people decided: while a snapshot is taken of it, and when it is pruned or restored.
+
+use aegis_updates_core::access::principal::Role;
+use aegis_updates_core::access::token::Permission;
+use aegis_updates_core::base::ids::SnapshotId;
+use aegis_updates_core::base::limits::SNAPSHOTS_WAITING_MAX;
+use aegis_updates_core::state_machine::commands::{AbortSnapshot, Command, ProposeSnapshot};
+use aegis_updates_testbed::in_process::rig::{ME, Rig};
+use aegis_updates_testbed::in_process::scene::token;
+use serde_json::json;
+
+use super::http::{Ask, Case, plan};
+
+/// No member here says what it found, so the fence stays up.
+async fn fenced() -> Rig {
+    let rig = Rig::of(3).await;
+    propose(&rig).await;
+    rig
+}
+
+async fn propose(rig: &Rig) {
+    let propose = ProposeSnapshot {
+        epoch: None,
+        expected: None,
+        databases: Default::default(),
+    };
+    rig.must(ME, Command::ProposeSnapshot(propose)).await;
+}
+
+pub async fn writer_fenced() -> Case {
+    (fenced().await, plan(json!({})))
+}
+
+/// With this row.
+fn restore(key: &str) -> Ask {
+    let row = json!({ "key": key, "value": "AAAA" });
+    let body = json!({ "cluster": "lost", "epoch": 1, "rows": [row] });
+    Ask::post("/records", body)
+}
+
+pub async fn not_new() -> Case {
+    let rig = Rig::of(1).await;
+    propose(&rig).await;
+    let abort = AbortSnapshot {
+        snapshot: SnapshotId(1),
+    };
+    rig.must(ME, Command::AbortSnapshot(abort)).await;
+    (rig, restore("settings"))
+}
+
+pub async fn no_records() -> Case {
+    (Rig::of(1).await, restore("nothing/known"))
+}
+
+pub async fn not_exported() -> Case {
+    let body = json!({ "chain": "0".repeat(64) });
+    (Rig::of(1).await, Ask::post("/journal/prune", body))
+}
+
+pub async fn unknown_snapshot() -> Case {
+    (fenced().await, Ask::delete("/snapshots/s-9"))
+}
+
+pub async fn old_epoch() -> Case {
+    let body = json!({ "epoch": 1 });
+    (fenced().await, Ask::post("/snapshots", body))
+}
+
+pub async fn too_many_snapshots() -> Case {
+    let rig = fenced().await;
+    for _ in 1..SNAPSHOTS_WAITING_MAX {
+        propose(&rig).await;
+    }
+    (rig, Ask::post("/snapshots", json!({})))
+}
+
+fn replace(new: &str) -> Ask {
+    let body = json!({ "old": "one", "new": new, "signatures": [] });
+    Ask::post("/admins/replacements", body)
+}
+
+pub async fn no_admin() -> Case {
+    (Rig::of(1).await, replace("nobody"))
+}
+
+pub async fn too_few_signatures() -> Case {
+    let rig = Rig::of(1).await;
+    for name in ["one", "other"] {
+        let admin = token(name, name, Permission::Role(Role::Admin));
+        rig.must(ME, admin).await;
+    }
+    (rig, replace("other"))
+}

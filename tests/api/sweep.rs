@@ -1,0 +1,380 @@
+//! Every command, in many forms, against clusters at many stages: whatever is refused has changed nothing,
+//! whichever of a refusal's ways was taken, and nothing that is refused was thought impossible.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::failure::Class;
+use aegis_updates_core::base::ids::{Generation, MemberId, NodeName, PlanId};
+use aegis_updates_core::fleet::ca_replacement;
+use aegis_updates_core::fleet::ca_replacement::Phase;
+use aegis_updates_core::fleet::intent::{Evidence, Permit, PermitKind};
+use aegis_updates_core::fleet::observation::{
+    Answer, Database, Notice, Observation, Rejoin, Report,
+};
+use aegis_updates_core::plans::progress::Step;
+use aegis_updates_core::state_machine::apply::apply;
+use aegis_updates_core::state_machine::commands::{
+    AcceptPermit, AdvanceAuthority, ArmNode, CancelPlan, Change, Command, FailHandoff, FailNode,
+    GiveUpNode, Grant, KeepNotified, LeaveRevoked, LoseQuorum, MoveNode, NoteBackup, NoteCutOff,
+    OpenMembership, OpenTerm, PausePlan, Purpose, RecoverCluster, RevertNode, RollBackPlan,
+    RollNewest, Tick,
+};
+use aegis_updates_core::state_machine::refusal::Refusal;
+use aegis_updates_core::state_machine::state::{Head, State};
+use aegis_updates_core::state_machine::submission::Position;
+use aegis_updates_testbed::in_process::rig::{ME, Rig};
+use aegis_updates_testbed::in_process::scene::{PLAN, healthy, name, old, submission};
+
+use super::asked::{of_membership, of_operators, of_releases, of_several};
+
+const MEMBERS: [MemberId; 3] = [ME, MemberId(2), MemberId(9)];
+pub const PLANS: [PlanId; 2] = [PLAN, PlanId(9)];
+
+pub fn nodes() -> Vec<NodeName> {
+    [1, 2, 3, 9].map(name).to_vec()
+}
+
+/// The newest generation that this node was given, the one before and the one after.
+fn generations(state: &State, node: &NodeName) -> Vec<Generation> {
+    let newest = state.nodes.get(node).map(|node| node.generation);
+    let newest = newest.unwrap_or(Generation {
+        incarnation: 1,
+        number: 1,
+    });
+    let before = Generation {
+        number: newest.number.saturating_sub(1),
+        ..newest
+    };
+    vec![before, newest, newest.next()]
+}
+
+fn reports() -> Vec<Report> {
+    let answers = [
+        Answer::Staged,
+        Answer::AlreadyThere,
+        Answer::Updated {
+            rejoin: Rejoin::Peers,
+        },
+        Answer::RolledBack {
+            rejoin: Rejoin::Own,
+        },
+        Answer::Returned {
+            reason: "no permit".to_owned(),
+        },
+        Answer::Recovered,
+        Answer::Reverted,
+        Answer::Failed {
+            step: Step::Verifying,
+            class: Class::HealthGateFailed,
+            detail: "sick".to_owned(),
+        },
+    ];
+    let answered = answers.into_iter().flat_map(|answer| {
+        [false, true].map(|acted| Report::Answered {
+            answer: answer.clone(),
+            acted,
+        })
+    });
+    let detail = || "somebody".to_owned();
+    let others = [
+        Report::Preflight {
+            rollback_target: old(),
+        },
+        Report::Entered(Step::Staging),
+        Report::Entered(Step::Draining),
+        Report::Entered(Step::Soaking),
+        Report::Noticed(Notice::Changed),
+        Report::Noticed(Notice::ExternalChange { detail: detail() }),
+        Report::Noticed(Notice::ActedIsolated { detail: detail() }),
+    ];
+    answered.chain(others).collect()
+}
+
+fn of_hosts(state: &State) -> Vec<Command> {
+    let mut commands = Vec::new();
+    for node in nodes() {
+        let sequence = state.nodes.get(&node).map_or(0, |node| node.sequence);
+        for generation in generations(state, &node) {
+            for kind in [PermitKind::Drain, PermitKind::Restart] {
+                for attempt in [1, 2] {
+                    let permit = Permit {
+                        generation,
+                        kind,
+                        attempt,
+                    };
+                    let node = node.clone();
+                    commands.push(Command::AcceptPermit(AcceptPermit { node, permit }));
+                }
+            }
+            commands.push(Command::ArmNode(ArmNode { node: node.clone() }));
+            commands.push(Command::RecoverCluster(RecoverCluster {
+                node: node.clone(),
+                incarnation: 1,
+            }));
+            commands.push(Command::MoveNode(MoveNode {
+                node: node.clone(),
+                address: format!("http://{node}:7"),
+                api: String::new(),
+                peer: format!("{node}:8"),
+            }));
+            for report in reports() {
+                for sequence in [sequence, sequence + 1] {
+                    for database in [healthy(), Database::default()] {
+                        commands.push(Command::Observe(Observation {
+                            node: node.clone(),
+                            generation,
+                            sequence,
+                            database,
+                            report: report.clone(),
+                        }));
+                    }
+                }
+            }
+        }
+    }
+    commands
+}
+
+fn of_the_leader(state: &State) -> Vec<Command> {
+    let mut commands = vec![
+        Command::OpenTerm(OpenTerm { idle_ms: None }),
+        Command::OpenTerm(OpenTerm {
+            idle_ms: Some(60_000),
+        }),
+        Command::Tick(Tick { previous_ms: 1 }),
+        Command::Tick(Tick {
+            previous_ms: 60_000,
+        }),
+    ];
+    let sha256 = Digest::of(b"new");
+    commands.push(Command::RollNewest(RollNewest { sha256 }));
+    commands.extend(PLANS.map(|plan| Command::LeaveRevoked(LeaveRevoked { plan })));
+    let place = (1, 0);
+    commands.push(Command::KeepNotified(KeepNotified { place }));
+    let (authority, phase) = (sha256, Phase::Trust);
+    commands.push(Command::AdvanceAuthority(AdvanceAuthority {
+        step: ca_replacement::Step { authority, phase },
+        ready: BTreeSet::new(),
+    }));
+    for target in [None, Some(MemberId(2))] {
+        let reason = "it lags".to_owned();
+        commands.push(Command::FailHandoff(FailHandoff { target, reason }));
+    }
+    for plan in PLANS {
+        let lost = vec![name(2)];
+        commands.push(Command::LoseQuorum(LoseQuorum { plan, lost }));
+        let revision = state.plans.get(&plan).map_or(1, |plan| plan.revision);
+        for node in nodes() {
+            let (snapshot, made) = ("s-1".parse().unwrap(), Ok("backup-1".to_owned()));
+            commands.push(Command::NoteBackup(NoteBackup {
+                snapshot,
+                node: node.clone(),
+                made,
+            }));
+            commands.extend([false, true].map(|is_heard| {
+                let node = node.clone();
+                Command::NoteCutOff(NoteCutOff {
+                    plan,
+                    node,
+                    is_heard,
+                })
+            }));
+            for after in generations(state, &node) {
+                commands.push(Command::FailNode(FailNode {
+                    plan,
+                    node: node.clone(),
+                    after,
+                    class: Class::Unreachable,
+                    detail: "silent".to_owned(),
+                    seen_run_ms: None,
+                }));
+                commands.push(Command::GiveUpNode(GiveUpNode {
+                    plan,
+                    node: node.clone(),
+                    after,
+                }));
+                commands.extend(grants(plan, revision, &node, after));
+            }
+        }
+    }
+    for node in nodes() {
+        for after in generations(state, &node) {
+            let node = node.clone();
+            commands.push(Command::RevertNode(RevertNode { node, after }));
+        }
+    }
+    commands
+}
+
+fn grants(plan: PlanId, revision: u64, node: &NodeName, after: Generation) -> Vec<Command> {
+    let purposes = [
+        Purpose::Update,
+        Purpose::Rollback { marked: false },
+        Purpose::Rollback { marked: true },
+    ];
+    let seen = |healthy| {
+        let seen = |number| Evidence {
+            node: name(number),
+            healthy,
+            age_ms: 1,
+        };
+        [1, 2, 3].map(seen).to_vec()
+    };
+    let mut commands = Vec::new();
+    for purpose in purposes {
+        for evidence in [Vec::new(), seen(true), seen(false)] {
+            for revision in [revision, revision + 1] {
+                commands.push(Command::Grant(Grant {
+                    plan,
+                    revision,
+                    node: node.clone(),
+                    after,
+                    purpose,
+                    evidence: evidence.clone(),
+                    others: None,
+                }));
+            }
+        }
+    }
+    commands
+}
+
+/// Clusters at the stages that commands are about.
+async fn stages() -> Vec<(&'static str, State)> {
+    let mut stages = Vec::new();
+    for (stage, rig) in [
+        ("unformed", Rig::unformed().await),
+        ("formed", Rig::of(3).await),
+        ("pending", Rig::pending().await),
+        ("running", Rig::running().await),
+        ("staged", Rig::staged().await),
+        ("taken", Rig::granted().await),
+        ("permitted", Rig::permitted().await),
+    ] {
+        stages.push((stage, (*rig.state()).clone()));
+        rig.end().await;
+    }
+    // Each with one thing more, done by what is accepted there.
+    let [trust, quarantine, ..] = &of_releases()[..] else {
+        unreachable!("it has more");
+    };
+    let more = [
+        ("trusting", trust.clone()),
+        ("condemned", quarantine.clone()),
+        ("paused", Command::PausePlan(PausePlan { plan: PLAN })),
+        (
+            "turned",
+            Command::RollBackPlan(RollBackPlan {
+                plan: PLAN,
+                nodes: None,
+                data: Default::default(),
+            }),
+        ),
+        ("cancelled", Command::CancelPlan(CancelPlan { plan: PLAN })),
+        (
+            "changing",
+            Command::OpenMembership(OpenMembership {
+                change: Change::Add {
+                    member: MemberId(9),
+                },
+            }),
+        ),
+    ];
+    for (stage, state) in stages.clone() {
+        for (added, command) in &more {
+            let mut state = state.clone();
+            if put(&mut state, ME, command).is_ok() {
+                let both = format!("{stage}, {added}");
+                stages.push((both.leak(), state));
+            }
+        }
+    }
+    stages
+}
+
+fn put(state: &mut State, member: MemberId, command: &Command) -> Result<(), Refusal> {
+    let position = Position {
+        index: state.head.applied + 1,
+        term: state.head.term.number,
+        leader: ME,
+    };
+    let outcome = apply(state, position, &submission(member, command.clone()));
+    outcome.result.map(|_| ())
+}
+
+/// But for what also a refused command moves: the clock, the applied index, the term that was entered.
+/// Requests came without keys here.
+fn is_same(one: &State, other: &State) -> bool {
+    let State {
+        head,
+        nodes,
+        plans,
+        tokens,
+        requests,
+        repositories,
+        quarantine,
+        snapshots,
+        scopes,
+        floors,
+        uploads,
+    } = one;
+    let head = Head {
+        clock: other.head.clock,
+        term: other.head.term.clone(),
+        applied: other.head.applied,
+        ..head.clone()
+    };
+    head == other.head
+        && *nodes == other.nodes
+        && *plans == other.plans
+        && *tokens == other.tokens
+        && *requests == other.requests
+        && *repositories == other.repositories
+        && *quarantine == other.quarantine
+        && *snapshots == other.snapshots
+        && *scopes == other.scopes
+        && *floors == other.floors
+        && *uploads == other.uploads
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn whatever_is_refused_has_changed_nothing_and_was_not_thought_impossible() {
+    let (mut tried, mut refused) = (BTreeSet::new(), BTreeSet::new());
+    // One of each sort is enough to see what is wrong.
+    let mut wrong = BTreeMap::new();
+    for (stage, state) in stages().await {
+        let commands = [
+            of_operators(),
+            of_membership(),
+            of_releases(),
+            of_several(),
+            of_hosts(&state),
+            of_the_leader(&state),
+        ];
+        let mut tried_on = state.clone();
+        for command in commands.iter().flatten() {
+            tried.insert(Command::name(command));
+            for member in MEMBERS {
+                let Err(refusal) = put(&mut tried_on, member, command) else {
+                    tried_on = state.clone();
+                    continue;
+                };
+                let what = format!("{stage}: member {member}: {command:?}: {refusal:?}");
+                let impossible = matches!(refusal, Refusal::Internal { .. });
+                if impossible || !is_same(&tried_on, &state) {
+                    wrong
+                        .entry((Command::name(command), refusal.to_string()))
+                        .or_insert(what);
+                    tried_on = state.clone();
+                }
+                refused.insert(refusal.code());
+            }
+        }
+    }
+    let wrong: Vec<_> = wrong.into_values().collect();
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert_eq!(tried, Command::NAMES.iter().copied().collect());
+    // Most refusals come by more than one way; those of the table above are each met at least once.
+    assert!(refused.len() >= 30, "{refused:?}");
+}

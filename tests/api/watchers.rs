@@ -1,0 +1,109 @@
+//! What clients that wait for a plan cost everybody's entries: `cargo xtask measure watchers`.
+
+use std::time::Duration;
+
+use aegis_updates_core::access::token::Permission;
+use aegis_updates_core::plans::strategy::Strategy;
+use aegis_updates_core::state_machine::commands::{Command, RevokeToken};
+use aegis_updates_testbed::in_process::rig::{ME, Rig};
+use aegis_updates_testbed::in_process::scene::{PLAN, spec, token};
+use futures_util::future::join_all;
+use serde_json::json;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+use super::http::Ask;
+
+const NODES: u64 = 1_000;
+/// Clients of the command line, and open pages.
+const WATCHERS: [(usize, usize); 4] = [(0, 0), (1, 0), (100, 0), (0, 100)];
+/// Each number of watchers has its turn in each round, so that a slower minute of the host is everybody's.
+const ROUNDS: usize = 5;
+const CLIENTS: usize = 64;
+/// Of entries, by each client.
+const PAIRS: usize = 40;
+/// What an open page asks, and how often, while something is rolled.
+const PAGE: [&str; 2] = ["/summary", "/journal?order=newest&limit=100&plan=p-1"];
+const LAP: Duration = Duration::from_secs(2);
+/// Until all of them are connected and wait.
+const SETTLE: Duration = Duration::from_millis(500);
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "a measurement: `cargo xtask measure watchers`"]
+async fn watchers() {
+    let rig = Rig::of(NODES).await;
+    rig.create(spec(None, Strategy::default())).await;
+    rig.execute().await;
+    for path in PAGE {
+        let began = Instant::now();
+        for _ in 0..20 {
+            Ask::get(path).send(&rig.api).await;
+        }
+        println!("{path} takes {:?}", began.elapsed() / 20);
+    }
+    let mut rates = WATCHERS.map(|_| Vec::new());
+    for round in 0..ROUNDS {
+        for (watchers, rates) in WATCHERS.iter().zip(&mut rates) {
+            let newest = rig.state().head.journal.last_index;
+            let watching = watch(&rig, *watchers, newest);
+            sleep(SETTLE).await;
+            rates.push(rate(&rig).await);
+            drop(watching);
+        }
+        println!("round {round}: {rates:.0?}");
+    }
+    for ((watchers, pages), rates) in WATCHERS.iter().zip(&mut rates) {
+        rates.sort_unstable_by(f64::total_cmp);
+        let median = rates[ROUNDS / 2];
+        println!(
+            "measure watchers: nodes={NODES} watchers={watchers} pages={pages} entries={median:.0}/s"
+        );
+    }
+    rig.end().await;
+}
+
+/// From now on; they end when the set is dropped. Watchers do by turns as `execute --wait` and `plan watch` do.
+fn watch(rig: &Rig, (watchers, pages): (usize, usize), newest: u64) -> JoinSet<()> {
+    let mut watching = JoinSet::new();
+    for number in 0..pages {
+        let api = rig.api.clone();
+        watching.spawn(async move {
+            sleep(LAP.mul_f64(number as f64 / pages as f64)).await;
+            loop {
+                for path in PAGE {
+                    let ask = Ask::get(path).header("cache-control", "max-age=1");
+                    ask.send(&api).await;
+                }
+                sleep(LAP).await;
+            }
+        });
+    }
+    for number in 0..watchers {
+        let ask = match number % 2 {
+            0 => Ask::post("/execute?wait=true", json!({ "plan_id": PLAN })),
+            _ => Ask::get(&format!("/plans/{PLAN}/events"))
+                .header("last-event-id", &format!("{newest}.0")),
+        };
+        let api = rig.api.clone();
+        watching.spawn(async move {
+            let answer = ask.send(&api).await;
+            panic!("the plan does not end: {} {}", answer.status, answer.text());
+        });
+    }
+    watching
+}
+
+/// Clients that each make a token and revoke it again, by turns; nothing piles up.
+async fn rate(rig: &Rig) -> f64 {
+    let client = |client: usize| async move {
+        let id = format!("measured-{client}");
+        for _ in 0..PAIRS {
+            rig.must(ME, token(&id, &id, Permission::Join)).await;
+            let revoke = RevokeToken { id: id.clone() };
+            rig.must(ME, Command::RevokeToken(revoke)).await;
+        }
+    };
+    let began = Instant::now();
+    join_all((0..CLIENTS).map(client)).await;
+    (CLIENTS * PAIRS * 2) as f64 / began.elapsed().as_secs_f64()
+}

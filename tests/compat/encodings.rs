@@ -1,0 +1,164 @@
+//! What lies in logs and stores, by name and shape: members of two builds read each other's. A change here
+//! is a change for a cluster's disks and is made on purpose, with `Apply::since` or a default in mind.
+
+use aegis_updates_core::access::principal::Principal;
+use aegis_updates_core::access::token::Permission;
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::ids::{Generation, MemberId, PlanId};
+use aegis_updates_core::base::version::{Cluster, Supported};
+use aegis_updates_core::fleet::intent::{Permit, PermitKind};
+use aegis_updates_core::state_machine::apply::apply;
+use aegis_updates_core::state_machine::commands::{
+    AcceptPermit, Change, Command, CreateToken, FormCluster, OpenMembership, OpenTerm, PausePlan,
+    RaiseVersion, Settings, Tick,
+};
+use aegis_updates_core::state_machine::state::State;
+use aegis_updates_core::state_machine::submission::{Position, RequestKey, Submission};
+use aegis_updates_core::state_machine::{image, table};
+use aegis_updates_server::control::machine::encode_submission;
+use serde_json::{Map, Value};
+
+const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compat/encodings.json");
+const ME: MemberId = MemberId(1);
+
+fn submission(name: &str, command: Command) -> Submission {
+    Submission {
+        elapsed_ms: 3,
+        run_ms: None,
+        wall_ms: 1_700_000_000_000,
+        actor: Principal::Member { member: ME },
+        reason: Some("why".to_owned()),
+        request: Some(RequestKey {
+            key: format!("key of {name}"),
+            body: Digest::of(b"body"),
+        }),
+        command,
+    }
+}
+
+fn entries() -> Vec<(&'static str, Submission)> {
+    let founder = FormCluster {
+        cluster: "c".to_owned(),
+        node: "a".parse().unwrap(),
+        member: ME,
+        address: "http://127.0.0.1:1".to_owned(),
+        api: "http://127.0.0.1:2".to_owned(),
+        peer: "127.0.0.1:3".to_owned(),
+        zone: None,
+        key: None,
+        watched: false,
+        settings: Settings {
+            url_allow: vec!["https://a.example/".to_owned()],
+            ..Settings::default()
+        },
+        token: Some(("first".to_owned(), Digest::of(b"secret"))),
+        version: None,
+    };
+    let permit = Permit {
+        generation: Generation {
+            incarnation: 1,
+            number: 7,
+        },
+        kind: PermitKind::Drain,
+        attempt: 2,
+    };
+    let raise = RaiseVersion {
+        to: Some(Cluster(2)),
+        supported: [("a".parse().unwrap(), Supported::FIRST)].into(),
+    };
+    let token = Command::CreateToken(CreateToken {
+        id: "join".to_owned(),
+        hash: Digest::of(b"join"),
+        grants: Permission::Join,
+        ttl_ms: 60_000,
+        key: None,
+    });
+    let node = "a".parse().unwrap();
+    let change = Change::Add {
+        member: MemberId(2),
+    };
+    let commands = [
+        ("open_term", Command::OpenTerm(OpenTerm { idle_ms: None })),
+        ("form", Command::FormCluster(founder)),
+        ("tick", Command::Tick(Tick { previous_ms: 4 })),
+        ("create_token", token),
+        (
+            "open_membership",
+            Command::OpenMembership(OpenMembership { change }),
+        ),
+        (
+            "begin",
+            Command::AcceptPermit(AcceptPermit { node, permit }),
+        ),
+        ("pause", Command::PausePlan(PausePlan { plan: PlanId(1) })),
+        ("finalize", Command::RaiseVersion(raise)),
+    ];
+    commands
+        .map(|(name, command)| (name, submission(name, command)))
+        .into()
+}
+
+/// Of a state that holds a row of every kind but a plan's.
+fn rows() -> Vec<table::Stored> {
+    let mut state = State::default();
+    for (index, (_, entry)) in (1..).zip(entries()) {
+        let position = Position {
+            index,
+            term: 1,
+            leader: ME,
+        };
+        // Some are refused here; what they look like in the log is all that is wanted of them.
+        apply(&mut state, position, &entry);
+    }
+    let rows = image::all(&state).unwrap();
+    for kind in ["head", "node/", "token/", "request/"] {
+        let of_kind = |(key, _): &table::Stored| key.starts_with(kind.as_bytes());
+        assert!(rows.iter().any(of_kind), "no row {kind}");
+    }
+    rows
+}
+
+fn shown() -> Value {
+    let read = |bytes: &[u8]| rmp_serde::from_slice::<Value>(bytes).unwrap();
+    let entries = entries().into_iter().map(|(name, entry)| {
+        let bytes = encode_submission(&entry).unwrap();
+        assert_eq!(bytes[0], 1, "the layout");
+        (format!("entry {name}"), read(&bytes[1..]))
+    });
+    let rows = rows().into_iter().map(|(key, value)| {
+        let key = String::from_utf8(key).unwrap();
+        (format!("row {key}"), read(&value))
+    });
+    Value::Object(entries.chain(rows).collect::<Map<_, _>>())
+}
+
+#[test]
+fn entries_and_rows_are_as_they_were() {
+    let now = serde_json::to_string_pretty(&shown()).unwrap() + "\n";
+    if std::env::var_os("UPDATE").is_some() {
+        std::fs::write(GOLDEN, &now).unwrap();
+    }
+    let was = std::fs::read_to_string(GOLDEN).unwrap_or_default();
+    assert!(
+        now == was,
+        "logs and stores would be written otherwise; if that is meant, UPDATE=1 keeps it:\n{now}"
+    );
+}
+
+/// What an older build wrote is read, and means the same.
+#[test]
+fn what_was_written_is_read() {
+    let was = std::fs::read_to_string(GOLDEN).unwrap();
+    let was: Map<String, Value> = serde_json::from_str(&was).unwrap();
+    for (name, entry) in entries() {
+        let bytes = rmp_serde::to_vec_named(&was[&format!("entry {name}")]).unwrap();
+        let read: Submission = rmp_serde::from_slice(&bytes).unwrap();
+        assert_eq!(read, entry, "{name}");
+    }
+    let rows = was.iter().filter_map(|(name, row)| {
+        let key = name.strip_prefix("row ")?.as_bytes().to_vec();
+        Some((key, rmp_serde::to_vec_named(row).unwrap()))
+    });
+    let read = image::restore(rows).unwrap();
+    assert_eq!(image::all(&read).unwrap(), self::rows());
+}

@@ -1,0 +1,34 @@
+//! A plan for one node, and who leads meanwhile.
+
+use aegis_updates_core::base::ids::PlanId;
+use aegis_updates_core::plans::strategy::OnNodeFailure;
+use aegis_updates_testbed::acts;
+use aegis_updates_testbed::cluster::Cluster;
+use aegis_updates_testbed::cluster::host::Host;
+use aegis_updates_testbed::releases::Release;
+use aegis_updates_testbed::stage::PATIENCE;
+use aegis_updates_testbed::support::wait::wait_for;
+use serde_json::json;
+
+pub fn host<'a>(cluster: &'a Cluster, name: &str) -> &'a Host {
+    cluster.host(name).unwrap()
+}
+
+pub async fn leader(cluster: &Cluster) -> String {
+    wait_for(PATIENCE, "somebody leads", async || {
+        cluster.leader().await.ok()
+    })
+    .await
+}
+
+/// A plan for this node alone, executed as soon as every gate is green.
+pub async fn start(cluster: &Cluster, release: &Release, url: &str, node: &str) -> PlanId {
+    let mut body = acts::body(cluster, release, url, OnNodeFailure::RollbackNode);
+    body["nodes"] = json!([node]);
+    // While members are killed a creation may be refused for want of a quorum.
+    wait_for(PATIENCE, "the plan is begun", async || {
+        let key = format!("create-{}", release.version);
+        cluster.api.begin_plan(&body, &key).await.ok()
+    })
+    .await
+}

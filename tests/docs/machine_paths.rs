@@ -1,0 +1,119 @@
+//! No tracked file names a place that exists on one machine only. Knows no Rust.
+
+use std::path::Path;
+use std::process::Command;
+
+/// A tracked file: its path from the root of the repository, and its text.
+pub struct File {
+    path: String,
+    text: String,
+}
+
+impl File {
+    pub fn new(path: &str, text: &str) -> Self {
+        Self {
+            path: path.to_owned(),
+            text: text.to_owned(),
+        }
+    }
+}
+
+fn tracked_files() -> Vec<File> {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    // A clone made by another user, as continuous integration does, is still ours to read.
+    let listed = Command::new("git")
+        .args(["-c", "safe.directory=*", "ls-files", "-z"])
+        .current_dir(root)
+        .output()
+        .expect("git starts");
+    assert!(
+        listed.status.success(),
+        "git ls-files: {}",
+        String::from_utf8_lossy(&listed.stderr)
+    );
+    let names = String::from_utf8(listed.stdout).expect("paths are UTF-8");
+    let names = names.split_terminator('\0');
+    // A file that is deleted but not yet committed is listed and cannot be read.
+    names
+        .filter_map(|name| {
+            Some(File::new(
+                name,
+                &std::fs::read_to_string(root.join(name)).ok()?,
+            ))
+        })
+        .collect()
+}
+
+#[test]
+fn no_tracked_file_names_a_machine_path() {
+    let files = tracked_files();
+    assert!(
+        files.iter().any(|file| file.path == "src/lib.rs"),
+        "the listing lacks src/lib.rs"
+    );
+    assert_eq!(violations(&files), Vec::<String>::new());
+}
+
+/// Home directories and workspaces. Written in halves, so that this file does not find itself.
+const PLACES: [(&str, &str); 4] = [
+    ("/ho", "me/"),
+    ("/Use", "rs/"),
+    ("/ro", "ot/"),
+    ("/wo", "rk/"),
+];
+
+pub fn violations(files: &[File]) -> Vec<String> {
+    let places = PLACES.map(|(front, back)| format!("{front}{back}"));
+    let mut found = Vec::new();
+    for file in files {
+        for (number, line) in file.text.lines().enumerate() {
+            let named = places.iter().filter(|place| names(line, place));
+            found.extend(named.map(|place| {
+                format!(
+                    "{}:{}: names {place}, which is a place on one machine",
+                    file.path,
+                    number + 1
+                )
+            }));
+        }
+    }
+    found
+}
+
+/// Only an absolute path: `https://host/…` and `a/b/…` may hold the same letters.
+fn names(line: &str, place: &str) -> bool {
+    line.match_indices(place).any(|(at, _)| {
+        let before = line[..at].chars().next_back();
+        let after = line[at + place.len()..].chars().next();
+        !before.is_some_and(|c| c.is_alphanumeric() || "-_.}/*~$".contains(c))
+            && after.is_some_and(|c| c.is_alphanumeric() || c == '.')
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_machine_path_is_found() {
+        for (front, back) in PLACES {
+            let text = format!("ok\nlet x = \"{front}{back}me/project\";\n");
+            let found = violations(&[File::new("README.md", &text)]);
+            assert_eq!(found.len(), 1, "{text}");
+            assert!(found[0].starts_with("README.md:2: "), "{found:?}");
+        }
+    }
+
+    #[test]
+    fn other_paths_that_hold_the_same_letters_are_not() {
+        for (front, back) in PLACES {
+            let text = format!(
+                "https://example.org{front}{back}x and src{front}{back}x and $HOME{front}{back}x"
+            );
+            assert_eq!(
+                violations(&[File::new("README.md", &text)]),
+                Vec::<String>::new()
+            );
+        }
+    }
+}

@@ -1,0 +1,38 @@
+//! Golden tests: the diagrams in docs/internals/state-machines.md match the transition tables, and the encodings of
+//! log entries and rows are unchanged.
+
+use aegis_updates_core::plans::{plan, progress};
+use aegis_updates_core::state_machine::standing;
+
+type Edges = [(&'static str, &'static str, &'static str)];
+
+fn diagram(edges: &Edges) -> String {
+    let lines = edges
+        .iter()
+        .map(|(from, event, to)| format!("    {from} --> {to}: {event}\n"));
+    format!(
+        "```mermaid\nstateDiagram-v2\n{}```\n",
+        lines.collect::<String>()
+    )
+}
+
+#[test]
+fn architecture_shows_the_machines_as_they_are() {
+    let path = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/docs/internals/state-machines.md"
+    );
+    let text = std::fs::read_to_string(path).expect("state-machines.md is read");
+    for (name, edges) in [
+        ("plan", plan::EDGES),
+        ("node", progress::EDGES),
+        ("scope", standing::EDGES),
+        ("standing", standing::PRODUCT),
+    ] {
+        let drawn = diagram(edges);
+        assert!(
+            text.contains(&drawn),
+            "state-machines.md lacks the {name}'s machine; put this there:\n{drawn}"
+        );
+    }
+}

@@ -1,0 +1,267 @@
+//! What several people or members must agree on, on real daemons: the second document's runbook for a managed quorum, and
+//! which cached values still count.
+
+use std::path::Path;
+use std::process::Output;
+use std::time::Duration;
+
+use aegis_updates_api::scopes::ScopeKind;
+use aegis_updates_core::base::base64::Base64;
+use aegis_updates_core::state_machine::standing::{Residency, Transition};
+use aegis_updates_host::trust::keys;
+use aegis_updates_testbed::api::Api;
+use aegis_updates_testbed::cluster::Cluster;
+use aegis_updates_testbed::releases::{Recipe, Release};
+use aegis_updates_testbed::stage;
+use aegis_updates_testbed::stage::{HASTE, PATIENCE, standing, told, typed};
+use aegis_updates_testbed::support::wait::wait_until;
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
+
+use crate::rolls::NAMES;
+use crate::signed::{summary, versions};
+
+/// For so long one participant does not answer: longer than any of a daemon's own waits.
+const UNDECIDED: Duration = Duration::from_secs(60);
+/// Between two tries to begin the plan without him.
+const TRIES_EVERY: Duration = Duration::from_secs(5);
+
+/// A token and a key of one's own.
+pub struct Person {
+    pub token: String,
+    pub key: String,
+}
+
+impl Person {
+    pub async fn new(cluster: &Cluster, name: &str) -> Self {
+        let at = cluster.hosts[0].directory.join(name);
+        let key = at.display().to_string();
+        told(cluster, "n1", &["release", "keygen", &key]).await;
+        let public = format!("{key}.pub");
+        let create = [
+            "token", "create", "--role", "approver", "--id", name, "--key", &public,
+        ];
+        let made = typed(cluster, "n1", &create).await;
+        assert!(made.status.success(), "{made:?}");
+        let token = format!("{key}.token");
+        std::fs::write(&token, &made.stdout).unwrap();
+        Self { token, key }
+    }
+
+    async fn approves(&self, cluster: &Cluster) -> Output {
+        let approve = ["plan", "approve", "p-1", "--key", &self.key];
+        let words = [&["--yes", "--token-file", &self.token], &approve[..]].concat();
+        typed(cluster, "n2", &words).await
+    }
+
+    pub fn api(&self, cluster: &Cluster) -> Api {
+        let token = std::fs::read_to_string(&self.token).unwrap();
+        Api {
+            token: token.trim().to_owned(),
+            ..cluster.api.clone()
+        }
+    }
+
+    /// An approval as the API takes it, made the way a program outside would.
+    pub async fn signs(&self, cluster: &Cluster, plan: &str, revision: u64, of: &Release) -> Value {
+        let shown = cluster.api.get("/cluster", PATIENCE).await.unwrap();
+        let (
+            id,
+            Release {
+                version, sha256, ..
+            },
+        ) = (shown["cluster"].as_str().unwrap(), of);
+        let statement = format!(
+            "aegis-updates: I approve\ncluster {id}\nplan {plan}\nrevision {revision}\n\
+             version {version}\nsha256 {sha256}\n"
+        );
+        let signature = keys::signature(Path::new(&self.key), statement.as_bytes()).await;
+        json!({ "revision": revision, "signature": Base64::from(signature.unwrap()) })
+    }
+
+    /// Sends an approval of p-1; why it was refused.
+    async fn brings(&self, cluster: &Cluster, approval: &Value, key: &str) -> Option<String> {
+        let api = self.api(cluster);
+        let answer = api.post("/plans/p-1/approvals", approval, key, PATIENCE);
+        answer.await.err().map(|refused| refused.to_string())
+    }
+}
+
+async fn participants(cluster: &Cluster, scope: &str, nodes: &str, approvers: &str) {
+    let set = [
+        "scope",
+        "set",
+        scope,
+        "--nodes",
+        nodes,
+        "--approvers",
+        approvers,
+    ];
+    told(cluster, "n1", &set).await;
+}
+
+/// Makes p-1 for the scope `payments`, which then waits.
+async fn proposed(cluster: &Cluster) -> Release {
+    let recipe = Recipe::sound("1.1.0");
+    let (release, url) = cluster.publish(&recipe, "server").await.unwrap();
+    let roll = ["--yes", "roll", "1.1.0", "--url", &url, "--detach"];
+    let what = ["--sha256", &release.sha256, "--scope", "payments"];
+    let roll = [&roll[..], &what, &HASTE[..]].concat();
+    // Who is on a host may be anybody, also one of those who approve it.
+    let unknown = typed(cluster, "n3", &roll).await;
+    let said = String::from_utf8_lossy(&unknown.stderr).into_owned();
+    assert!(said.contains("--token-file"), "{said}");
+    let made = ["token", "create", "--role", "operator", "--id", "dora"];
+    let dora = cluster.hosts[0].directory.join("dora.token");
+    std::fs::write(&dora, typed(cluster, "n1", &made).await.stdout).unwrap();
+    let as_dora = ["--token-file", dora.to_str().unwrap()];
+    let rolled = typed(cluster, "n3", &[&as_dora, &roll[..]].concat()).await;
+    assert_eq!(rolled.status.code(), Some(13), "{rolled:?}");
+    release
+}
+
+/// p-1 cannot be begun, for want of exactly these participants.
+async fn waits_for(cluster: &Cluster, missing: &[&str]) {
+    let early = typed(cluster, "n1", &["plan", "execute", "p-1"]).await;
+    let said = String::from_utf8_lossy(&early.stderr).into_owned();
+    assert!(said.contains("not_approved"), "{early:?}");
+    let shown = cluster.api.get("/plans/p-1", PATIENCE).await.unwrap();
+    assert_eq!(shown["plan"]["approvals_missing"], json!(missing));
+    let scope = standing(cluster, "payments").await;
+    assert_eq!(
+        (scope.kind, scope.residency, scope.transition),
+        (
+            ScopeKind::ManagedQuorum,
+            Residency::LegacyOnly,
+            Transition::AwaitingCutover
+        )
+    );
+}
+
+async fn kill_the_leader(cluster: &mut Cluster) {
+    let leader = cluster.leader().await.unwrap();
+    cluster.host_mut(&leader).unwrap().kill().await.unwrap();
+    wait_until(PATIENCE, "another leads", async || {
+        cluster.leader().await.is_ok_and(|now| now != leader)
+    })
+    .await;
+    cluster.start_daemon(&leader).unwrap();
+    cluster.answers(&leader).await.unwrap();
+}
+
+/// Anna, Ben and Carl decide for `payments`, Erik for `search`, Frank for nothing. Afterwards only Ben's yes is missing.
+async fn only_participants_count(cluster: &Cluster) -> Person {
+    let anna = Person::new(cluster, "anna").await;
+    let ben = Person::new(cluster, "ben").await;
+    let carl = Person::new(cluster, "carl").await;
+    let erik = Person::new(cluster, "erik").await;
+    let frank = Person::new(cluster, "frank").await;
+    participants(cluster, "payments", "n1,n2", "anna,ben,carl").await;
+    participants(cluster, "search", "n3", "erik").await;
+    let release = proposed(cluster).await;
+    let signed = async |by: &Person, revision| by.signs(cluster, "p-1", revision, &release).await;
+
+    let older = signed(&ben, 1).await;
+    assert_eq!(ben.brings(cluster, &older, "first").await, None);
+    waits_for(cluster, &["anna", "carl"]).await;
+    told(cluster, "n1", &["plan", "edit", "p-1", "--soak", "500ms"]).await;
+    waits_for(cluster, &["anna", "ben", "carl"]).await;
+    let carls = signed(&carl, 2).await;
+    assert_eq!(carl.brings(cluster, &carls, "second").await, None);
+    waits_for(cluster, &["anna", "ben"]).await;
+    told(cluster, "n1", &["--yes", "token", "revoke", "carl"]).await;
+
+    let relabelled = json!({ "revision": 2, "signature": older["signature"] });
+    let (outsider, foreign) = (
+        "can approve plans for these nodes (not_an_approver)",
+        "or this plan (not_an_approver)",
+    );
+    for (what, who, approval, refusal) in [
+        ("a-non-member", &frank, signed(&frank, 2).await, outsider),
+        ("of-another-scope", &erik, signed(&erik, 2).await, outsider),
+        (
+            "a-revoked-member",
+            &carl,
+            carls.clone(),
+            "revoked (unauthorized)",
+        ),
+        ("through-another-member", &ben, carls, foreign),
+        ("an-older-revision", &ben, older, "(revision_mismatch)"),
+        ("called-the-newest", &ben, relabelled, foreign),
+    ] {
+        let said = who.brings(cluster, &approval, what).await.expect(what);
+        println!("{what}: {said}");
+        assert!(said.ends_with(refusal), "{what}: {said}");
+    }
+    let yes = anna.approves(cluster).await;
+    assert!(yes.status.success(), "{yes:?}");
+    // What he signed went with his token, and the scope waits for him until somebody takes him out.
+    waits_for(cluster, &["ben", "carl"]).await;
+    participants(cluster, "payments", "n1,n2", "anna,ben").await;
+    ben
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_managed_quorum_waits_for_its_last_participant() {
+    let mut cluster = stage::cluster().await;
+    let observer = stage::observe(&cluster).await;
+    let processes = || NAMES.map(|name| observer.record().running(name).unwrap().life);
+    let before = processes();
+    let ben = only_participants_count(&cluster).await;
+
+    let since = Instant::now();
+    waits_for(&cluster, &["ben"]).await;
+    kill_the_leader(&mut cluster).await;
+    while since.elapsed() < UNDECIDED {
+        sleep(TRIES_EVERY).await;
+        waits_for(&cluster, &["ben"]).await;
+    }
+    assert_eq!(processes(), before);
+    println!(
+        "it waited {:?}, and the same processes run",
+        since.elapsed()
+    );
+
+    let yes = ben.approves(&cluster).await;
+    assert!(yes.status.success(), "{yes:?}");
+    told(&cluster, "n1", &["plan", "execute", "p-1", "--watch"]).await;
+    assert_eq!(
+        versions(&summary(&cluster).await),
+        ["1.1.0", "1.1.0", "1.0.0"]
+    );
+    let scope = standing(&cluster, "payments").await;
+    assert_eq!(
+        (scope.residency, scope.transition),
+        (Residency::TargetOnly, Transition::Idle)
+    );
+    assert_eq!(processes()[2], before[2]);
+}
+
+/// Its own state is from before, and somebody may have said since that the value was changed.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_is_cut_off_serves_no_cached_value() {
+    let mut cluster = stage::cluster().await;
+    stage::observe(&cluster).await;
+    told(
+        &cluster,
+        "n1",
+        &["cache", "set", "row", "old", "--epoch", "7"],
+    )
+    .await;
+    told(&cluster, "n1", &["cache", "get", "row"]).await;
+    for host in &mut cluster.hosts[1..] {
+        host.kill().await.unwrap();
+    }
+    for question in [
+        &["cache", "get", "row"][..],
+        &["cache", "valid", "row", "--epoch", "7"],
+    ] {
+        let asked = typed(&cluster, "n1", question).await;
+        assert!(
+            !asked.status.success() && asked.stdout.is_empty(),
+            "{asked:?}"
+        );
+        let said = String::from_utf8_lossy(&asked.stderr).into_owned();
+        assert!(said.contains("error:") && !said.contains("yes"), "{said}");
+    }
+}

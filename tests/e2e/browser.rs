@@ -1,0 +1,116 @@
+//! The web page in a real browser: somebody signs in, sees a plan wait for approval, pauses a roll, undoes it and signs out.
+
+use aegis_updates_testbed::cluster::Cluster;
+use aegis_updates_testbed::releases::Recipe;
+use aegis_updates_testbed::stage;
+use aegis_updates_testbed::stage::{told, typed};
+use aegis_updates_testbed::support::browser::Browser;
+
+/// The secret of a new token.
+pub async fn token(cluster: &Cluster, id: &str, more: &[&str]) -> String {
+    let made = typed(
+        cluster,
+        "n1",
+        &[&["token", "create", "--id", id], more].concat(),
+    )
+    .await;
+    let said = String::from_utf8_lossy(&made.stdout).into_owned();
+    let secret = said
+        .split_whitespace()
+        .find(|word| word.starts_with("aut_"));
+    secret.unwrap_or_else(|| panic!("{made:?}")).to_owned()
+}
+
+/// Gives the exit code.
+pub async fn roll(cluster: &Cluster, recipe: &Recipe, flags: &[&str]) -> Option<i32> {
+    let version = &recipe.version;
+    let (release, url) = cluster.publish(recipe, version).await.unwrap();
+    let roll = [
+        "--yes",
+        "roll",
+        version,
+        "--url",
+        &url,
+        "--sha256",
+        &release.sha256,
+    ];
+    let waits = ["--drain-grace", "1500ms", "--ready-settle", "300ms"];
+    let ended = typed(cluster, "n1", &[&roll[..], &waits, flags].concat()).await;
+    println!("{}", String::from_utf8_lossy(&ended.stderr));
+    ended.status.code()
+}
+
+/// Alice makes p-1, and it begins once Bob has approved it.
+async fn approved_roll(cluster: &Cluster, browser: &Browser, alice: &str) {
+    let file = |name: &str| cluster.directory().join(name).display().to_string();
+    let (key, public, alices, bobs) = (file("key"), file("key.pub"), file("alice"), file("bob"));
+    told(cluster, "n1", &["release", "keygen", &key]).await;
+    let bob = token(cluster, "bob", &["--role", "approver", "--key", &public]).await;
+    std::fs::write(&alices, alice).unwrap();
+    std::fs::write(&bobs, bob).unwrap();
+    told(
+        cluster,
+        "n1",
+        &["--yes", "cluster", "set", "--approvals", "1"],
+    )
+    .await;
+    let slowly = ["--soak", "60s", "--detach", "--token-file", &alices];
+    assert_eq!(
+        roll(cluster, &Recipe::sound("1.1.0"), &slowly).await,
+        Some(13)
+    );
+    browser.reads("alice wants to roll 1.1.0").await;
+    browser.reads("0 of 1 approvals").await;
+    let approve = [
+        "--yes",
+        "plan",
+        "approve",
+        "p-1",
+        "--key",
+        &key,
+        "--token-file",
+        &bobs,
+    ];
+    told(cluster, "n1", &approve).await;
+    browser.reads("1 of 1 approvals: bob").await;
+    told(cluster, "n1", &["--yes", "plan", "execute", "p-1"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_roll_is_paused_and_undone_by_clicking() {
+    let Some(browser) = Browser::start().await else {
+        println!("skipped: needs chromedriver and chromium");
+        return;
+    };
+    let cluster = stage::cluster().await;
+    stage::observe(&cluster).await;
+    let alice = token(&cluster, "alice", &["--role", "operator"]).await;
+    let port = cluster.hosts[1].ports.api.number;
+    browser.open(&format!("stranger.example:{port}")).await;
+    browser.reads("unknown_host").await;
+    browser.sign_in(&format!("localhost:{port}"), &alice).await;
+    browser.reads("3 nodes on 1.0.0").await;
+
+    approved_roll(&cluster, &browser, &alice).await;
+    browser.reads("UPDATING").await;
+    let streams = "performance.getEntriesByType('resource').some((got) => got.name.endsWith('/journal/events'))";
+    assert_eq!(browser.value(streams).await, true);
+    // Only then is there something to undo.
+    browser.reads("soaking for another").await;
+    browser.act("Pause", "clients complain").await;
+    browser.reads("ATTENTION").await;
+    let shown = browser.value("document.body.innerText").await.to_string();
+    let explained = typed(&cluster, "n3", &["explain", "p-1"]).await.stdout;
+    for said in [shown, String::from_utf8(explained).unwrap()] {
+        assert_eq!(said.matches("clients complain").count(), 1, "{said}");
+    }
+    browser.act("Roll back to", "it is slower — back").await;
+    browser.reads("1.1.0 was rolled back").await;
+    browser.click("Sign out").await;
+    browser.reads("Sign in").await;
+
+    let journal = typed(&cluster, "n3", &["journal", "list", "--by", "alice"]).await;
+    let journal = String::from_utf8_lossy(&journal.stdout).into_owned();
+    assert!(journal.contains("clients complain"), "{journal}");
+    assert!(journal.contains("it is slower — back"), "{journal}");
+}

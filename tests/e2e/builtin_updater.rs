@@ -1,0 +1,60 @@
+//! Scripts written for Aegis's built-in updater find the fields and outcomes that they expect.
+
+use aegis_updates_testbed::releases::Recipe;
+use aegis_updates_testbed::stage;
+use aegis_updates_testbed::stage::PATIENCE;
+use serde_json::json;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn original_routes_have_upstream_fields_and_report_failure() {
+    let cluster = stage::cluster().await;
+    stage::observe(&cluster).await;
+    let (api, member) = (&cluster.api, cluster.hosts[0].ports.api.address());
+    let version =
+        aegis_updates_testbed::support::wait::wait_for(PATIENCE, "n1 has reported", async || {
+            let body = api
+                .at(&member, "GET", "/version", None, None)
+                .await
+                .ok()?
+                .body;
+            (body["agree"] == true && body["version"] == "1.0.0").then_some(body)
+        })
+        .await;
+    assert_eq!([&version["node_id"], &version["node_name"]], ["n1", "n1"]);
+
+    let unknown = "/status/123e4567-e89b-12d3-a456-426614174000";
+    assert_eq!(
+        api.at(&member, "GET", unknown, None, None)
+            .await
+            .unwrap()
+            .status,
+        404
+    );
+
+    let (_, url) = cluster
+        .publish(&Recipe::sound("1.1.0"), "new")
+        .await
+        .unwrap();
+    let wrong_digest = json!({ "version": "1.1.0", "binary_url": url, "sha256": "0".repeat(64) });
+    let created = api
+        .post("/plan", &wrong_digest, "create", PATIENCE)
+        .await
+        .unwrap();
+    let pending = json!({ "n1": "Pending", "n2": "Pending", "n3": "Pending" });
+    assert_eq!(created["plan"]["node_statuses"], pending);
+
+    let execute = json!({ "plan_id": created["plan"]["id"] });
+    let executed = api
+        .at(&member, "POST", "/execute?wait=true", Some(&execute), None)
+        .await
+        .unwrap()
+        .body;
+    assert_eq!(executed["success"], false, "{executed}");
+    assert!(
+        executed["message"]
+            .as_str()
+            .unwrap()
+            .starts_with("plan p-1 is Failed: "),
+        "{executed}"
+    );
+}

@@ -1,0 +1,140 @@
+//! What a host's own file has to say to a roll: a check keeps a release from the next node, one without an answer holds the
+//! roll up, and hooks hear of each node that leaves the balancer and comes back.
+
+use std::fs;
+use std::path::Path;
+use std::process::Output;
+
+use aegis_updates_testbed::cluster::Cluster;
+use aegis_updates_testbed::releases::Recipe;
+use aegis_updates_testbed::stage;
+use aegis_updates_testbed::stage::{HASTE, PATIENCE, typed};
+use aegis_updates_testbed::support::wait::wait_for;
+use serde_json::json;
+
+use crate::signed::{summary, versions};
+
+/// `cluster_directory/heard`, a line for each.
+const HOOK: &str = r#"["/bin/sh", "-c", "echo $NODE WHAT >> DIRECTORY/heard"]"#;
+
+/// Longer than the soak and the grace together, after which a no would have taken the node back.
+const HELD_MS: u64 = 6_000;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn checks_take_a_release_back_or_hold_it_up_and_hooks_hear_of_each_node() {
+    let mut cluster = stage::cluster().await;
+    let directory = cluster.directory().display().to_string();
+    // The origin plays Prometheus, with a file as its answer.
+    let origin = cluster.origin.as_ref().unwrap();
+    let (prometheus, answer) = (origin.url(""), origin.path("api/v1/query"));
+    let hook = |what| HOOK.replace("WHAT", what).replace("DIRECTORY", &directory);
+    let unset = "[hooks]\nafter_drain = []\nafter_undrain = []";
+    stage::configure(&mut cluster, unset, |_| {
+        let orders = format!("prometheus = \"{prometheus}\"\nquery = \"orders_failed\"\nmost = 0");
+        let smoke = format!(
+            r#"command = ["/bin/sh", "-c", "cat {directory}/complaint && exit 1; exit 0"]"#
+        );
+        let hooks = format!(
+            "after_drain = {}\nafter_undrain = {}\n[hooks.named.migrate]\nbefore = {}\nafter = {}",
+            hook("left"),
+            hook("is back"),
+            hook("prepares"),
+            hook("finishes")
+        );
+        format!("[checks.orders]\n{orders}\n[checks.smoke]\n{smoke}\n\n[hooks]\n{hooks}")
+    })
+    .await;
+    let observer = stage::observe(&cluster).await;
+    let (heard, complaint) = (
+        format!("{directory}/heard"),
+        format!("{directory}/complaint"),
+    );
+    let times = |what: &str| {
+        let heard = fs::read_to_string(&heard).unwrap();
+        heard.lines().filter(|line| line.ends_with(what)).count()
+    };
+
+    answers(&answer, &["0"]);
+    fs::write(&complaint, "orders fail\n").unwrap();
+    let refused = roll(&cluster, "1.1.0", &[]).await;
+    let said = String::from_utf8_lossy(&refused.stdout);
+    assert_eq!(refused.status.code(), Some(11), "{refused:?}");
+    assert!(
+        said.contains("smoke") && said.contains("orders fail"),
+        "{said}"
+    );
+    stage::all_healthy(&cluster, &observer).await;
+    assert_eq!(["left", "prepares", "is back"].map(times), [2, 0, 2]);
+
+    answers(&answer, &[]);
+    fs::remove_file(&complaint).unwrap();
+    fs::write(&heard, "").unwrap();
+    let mended = async {
+        is_held_up(&cluster).await;
+        answers(&answer, &["0"]);
+    };
+    let (done, ()) = tokio::join!(roll(&cluster, "1.2.0", &["--hook", "migrate"]), mended);
+    assert!(done.status.success(), "{done:?}");
+    assert_eq!(
+        ["left", "prepares", "finishes", "is back"].map(times),
+        [3; 4]
+    );
+}
+
+fn answers(file: &Path, values: &[&str]) {
+    let rows = values
+        .iter()
+        .map(|value| json!({ "metric": {}, "value": [1.0, value] }));
+    let data = json!({ "resultType": "vector", "result": rows.collect::<Vec<_>>() });
+    fs::create_dir_all(file.parent().unwrap()).unwrap();
+    fs::write(
+        file,
+        json!({ "status": "success", "data": data }).to_string(),
+    )
+    .unwrap();
+}
+
+async fn roll(cluster: &Cluster, version: &str, flags: &[&str]) -> Output {
+    let (release, url) = cluster
+        .publish(&Recipe::sound(version), version)
+        .await
+        .unwrap();
+    let roll = [
+        "--yes",
+        "roll",
+        version,
+        "--url",
+        &url,
+        "--sha256",
+        &release.sha256,
+    ];
+    typed(
+        cluster,
+        "n1",
+        &[&roll[..], &["--health-grace", "3s"], flags, &HASTE].concat(),
+    )
+    .await
+}
+
+/// The first node keeps the release, no other gets it, and people are told why.
+async fn is_held_up(cluster: &Cluster) {
+    let held = wait_for(PATIENCE, "a node waits for an answer", async || {
+        let summary = summary(cluster).await;
+        let waits = summary["nodes"].as_array()?.iter().any(|node| {
+            let doing = node["doing"].as_str().unwrap_or_default();
+            doing.contains("check orders returned no result")
+                && node["for_ms"].as_u64() > Some(HELD_MS)
+        });
+        waits.then_some(summary)
+    });
+    let held = held.await;
+    let mut runs = versions(&held);
+    runs.sort_unstable();
+    assert_eq!(runs, ["1.0.0", "1.0.0", "1.2.0"], "{held}");
+    assert!(
+        held["waits"]
+            .to_string()
+            .contains("the query returned no data"),
+        "{held}"
+    );
+}

@@ -1,0 +1,267 @@
+//! The data checks against releases of the reference node that lose data in different ways.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::Output;
+use std::sync::Arc;
+
+use aegis_updates_testbed::cluster::Cluster;
+use aegis_updates_testbed::releases::Recipe;
+use aegis_updates_testbed::stage;
+use aegis_updates_testbed::stage::{HASTE, PATIENCE, typed};
+use aegis_updates_testbed::support::http::request;
+use aegis_updates_testbed::support::wait::wait_for;
+use serde_json::json;
+
+const DOCUMENTS: &str = "a\nb\nc\n";
+
+async fn cluster() -> Cluster {
+    let cluster = stage::cluster().await;
+    stage::observe(&cluster).await;
+    for path in files(&cluster) {
+        fs::create_dir(path.parent().unwrap()).unwrap();
+        fs::write(path, DOCUMENTS).unwrap();
+    }
+    cluster
+}
+
+fn files(cluster: &Cluster) -> Vec<PathBuf> {
+    let hosts = cluster.hosts.iter();
+    hosts
+        .map(|host| host.database_dir().join("documents/items"))
+        .collect()
+}
+
+fn contents(cluster: &Cluster) -> Vec<String> {
+    files(cluster)
+        .iter()
+        .map(|path| fs::read_to_string(path).unwrap())
+        .collect()
+}
+
+/// Runs `verb` with a release that has this fault. Each call needs a new version.
+async fn release(
+    cluster: &Cluster,
+    verb: &[&str],
+    version: &str,
+    fault: &str,
+    flags: &[&str],
+) -> Output {
+    let recipe = Recipe::faulty(version, fault);
+    let (release, url) = cluster.publish(&recipe, version).await.unwrap();
+    let named = ["--yes", version, "--url", &url, "--sha256", &release.sha256];
+    typed(cluster, "n1", &[verb, &named, &HASTE, flags].concat()).await
+}
+
+/// Asserts the exit code, and that the output has these phrases regardless of line breaks.
+#[track_caller]
+pub fn assert_output(output: &Output, code: i32, phrases: &[&str]) {
+    let text = String::from_utf8_lossy(&[&output.stderr[..], &output.stdout].concat()).into_owned();
+    println!("{}", String::from_utf8_lossy(&output.stdout));
+    assert_eq!(output.status.code(), Some(code), "{text}");
+    let words = text.split_whitespace().collect::<Vec<_>>().join(" ");
+    for phrase in phrases {
+        assert!(words.contains(phrase), "no `{phrase}` in:\n{text}");
+    }
+}
+
+pub const FAILED: i32 = 10;
+pub const ROLLED_BACK: i32 = 11;
+pub const NEEDS_OPERATOR: i32 = 13;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rehearsal_refuses_bad_releases_before_any_drain() {
+    let cluster = cluster().await;
+    let cases = [
+        (
+            "1.1.0",
+            "loses-documents",
+            ["documents: 1 of 3 (items)", "add --accept-loss documents"],
+        ),
+        (
+            "1.2.0",
+            "crash-at-start",
+            ["exited (signal: 6", "crashing at start"],
+        ),
+        (
+            "1.3.0",
+            "data-routes-fail",
+            ["reports healthy but serves no data", "503"],
+        ),
+    ];
+    for (version, fault, phrases) in cases {
+        assert_output(
+            &release(&cluster, &["roll"], version, fault, &[]).await,
+            FAILED,
+            &phrases,
+        );
+    }
+    let previewed = release(
+        &cluster,
+        &["plan", "preview", "--rehearse"],
+        "1.4.0",
+        "compresses-documents",
+        &[],
+    )
+    .await;
+    assert_output(
+        &previewed,
+        0,
+        &["no node was restarted", "a rollback would lose"],
+    );
+
+    assert_eq!(contents(&cluster), [DOCUMENTS; 3]);
+    for host in &cluster.hosts {
+        let log = fs::read_to_string(host.daemon_log()).unwrap();
+        assert!(log.contains(r#""act":"rehearse""#) && !log.contains(r#""act":"drain""#));
+    }
+    let flags = ["--accept-loss", "documents"];
+    let accepted = release(&cluster, &["roll"], "1.5.0", "loses-documents", &flags).await;
+    assert_output(&accepted, 0, &["accepted loss of documents: 1 of 3"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_that_returns_with_less_stays_out_and_is_restored() {
+    let cluster = cluster().await;
+    let skip = ["--skip-rehearsal"];
+    let failing = release(&cluster, &["roll"], "1.1.0", "data-routes-fail", &skip).await;
+    assert_output(
+        &failing,
+        ROLLED_BACK,
+        &["data is missing after the restart", "rehearsal was skipped"],
+    );
+
+    let pausing = ["--skip-rehearsal", "--on-node-failure", "pause"];
+    let paused = release(&cluster, &["roll"], "1.2.0", "loses-documents", &pausing).await;
+    assert_output(&paused, NEEDS_OPERATOR, &["documents: 1 of 3"]);
+    let damaged = contents(&cluster)
+        .iter()
+        .position(|text| text != DOCUMENTS)
+        .unwrap();
+    // A node that failed for another reason returns to rotation after 15 healthy seconds.
+    tokio::time::sleep(std::time::Duration::from_secs(17)).await;
+    let ready = request(
+        "GET",
+        &cluster.hosts[damaged].ports.probes.address(),
+        "/ready",
+        None,
+    )
+    .await;
+    assert_eq!(ready.unwrap().status, 503);
+
+    let restored = typed(&cluster, "n1", &["--yes", "rollback"]).await;
+    assert_output(&restored, 0, &["restored documents from before the roll"]);
+    assert_eq!(contents(&cluster), [DOCUMENTS; 3]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn loss_after_a_restart_needs_explicit_acceptance() {
+    let cluster = cluster().await;
+    let flags = [
+        "--nodes",
+        "n2",
+        "--skip-rehearsal",
+        "--on-node-failure",
+        "pause",
+    ];
+    let paused = release(&cluster, &["roll"], "1.1.0", "loses-documents", &flags).await;
+    assert_output(&paused, NEEDS_OPERATOR, &["data is missing"]);
+    assert_output(
+        &typed(&cluster, "n1", &["--yes", "plan", "cancel", "p-1"]).await,
+        0,
+        &[],
+    );
+
+    let restart = [
+        &["--yes", "restart", "--nodes", "n2", "--skip-rehearsal"],
+        &HASTE[..],
+    ]
+    .concat();
+    assert_output(
+        &typed(&cluster, "n1", &restart).await,
+        FAILED,
+        &["--accept-loss MODEL"],
+    );
+    let accepting = [&restart[..], &["--accept-loss", "documents"]].concat();
+    assert_output(&typed(&cluster, "n1", &accepting).await, 0, &[]);
+    let ready = request(
+        "GET",
+        &cluster.hosts[1].ports.probes.address(),
+        "/ready",
+        None,
+    )
+    .await;
+    assert_eq!(ready.unwrap().status, 200);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rollback_detects_a_change_that_keeps_the_count() {
+    let cluster = cluster().await;
+    assert_output(
+        &release(&cluster, &["roll"], "1.1.0", "compresses-documents", &[]).await,
+        0,
+        &[],
+    );
+    let edited = contents(&cluster)[1].replace("b\n", "edited\n");
+    fs::write(&files(&cluster)[1], &edited).unwrap();
+
+    let refused = typed(&cluster, "n1", &["--yes", "rollback"]).await;
+    assert_output(
+        &refused,
+        NEEDS_OPERATOR,
+        &[
+            "on n2: the rollback would lose data",
+            "Last update: 1.0.0 → 1.1.0",
+            "add --accept-loss documents",
+        ],
+    );
+    let accepted = typed(
+        &cluster,
+        "n1",
+        &["--yes", "rollback", "--accept-loss", "documents"],
+    )
+    .await;
+    assert_output(
+        &accepted,
+        0,
+        &["Data on n2: accepted loss of changes to documents"],
+    );
+    assert_eq!(contents(&cluster), [DOCUMENTS; 3]);
+    let newer = cluster.hosts[1]
+        .database_dir()
+        .join(".aegis-updates-copies/newer/documents/items");
+    assert_eq!(fs::read_to_string(newer).unwrap(), edited);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deletes_that_bypass_the_balancer_cause_no_alarm() {
+    let cluster = cluster().await;
+    let addresses: Arc<Vec<String>> = Arc::new(cluster.databases().into_values().collect());
+    for address in addresses.iter() {
+        for key in 0..800 {
+            let body = json!({ "key": key.to_string(), "value": key });
+            wait_for(PATIENCE, "a write", async || {
+                request("POST", address, "/api/v1/kv/keys", Some(&body))
+                    .await
+                    .ok()
+            })
+            .await;
+        }
+    }
+    let deleting = tokio::spawn(async move {
+        for key in 0..790 {
+            for address in addresses.iter() {
+                // It fails while that node restarts.
+                let _ = request("DELETE", address, &format!("/api/v1/kv/keys/{key}"), None).await;
+            }
+            tokio::time::sleep(std::time::Duration::from_millis(80)).await;
+        }
+    });
+    assert_output(
+        &release(&cluster, &["roll"], "1.1.0", "none", &[]).await,
+        0,
+        &[],
+    );
+    assert!(!deleting.is_finished(), "the deletes ended before the roll");
+    deleting.abort();
+}

@@ -1,0 +1,139 @@
+//! A host after a hundred rolls: nothing that it holds on disk and in memory grows, where somebody exports the journal now
+//! and then.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use aegis_updates_core::plans::strategy::OnNodeFailure;
+use aegis_updates_testbed::cluster::Cluster;
+use aegis_updates_testbed::releases::Recipe;
+use aegis_updates_testbed::stage::{PATIENCE, told, typed};
+use aegis_updates_testbed::support::wait::wait_for;
+use aegis_updates_testbed::{acts, stage};
+use serde_json::json;
+
+/// Unless the environment's `ROLLS` says another number.
+const ROLLS: usize = 100;
+/// Every third roll brings a release that nobody has seen yet; the others go forth and back.
+const NEW_EVERY: usize = 3;
+const MIB: u64 = 1 << 20;
+/// The newest four of those that ran, two that were staged, and of both kinds the three that the ledger names.
+const BINARIES_MAX: usize = 12;
+
+fn on_disk(path: &Path) -> u64 {
+    let Ok(entries) = fs::read_dir(path) else {
+        // A file, or one that was removed meanwhile.
+        return fs::symlink_metadata(path).map_or(0, |file| file.len());
+    };
+    entries.flatten().map(|entry| on_disk(&entry.path())).sum()
+}
+
+/// Without the program's own pages, of which more are read in with everything that it does for the first time.
+fn resident(pid: u32) -> u64 {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
+    let line = status
+        .lines()
+        .find_map(|line| line.strip_prefix("RssAnon:"));
+    let kib: u64 = line
+        .unwrap()
+        .trim()
+        .trim_end_matches(" kB")
+        .parse()
+        .unwrap();
+    kib * 1024
+}
+
+/// The most that any host holds: on disk but for binaries, and its daemon in memory.
+fn held(cluster: &Cluster) -> (u64, u64) {
+    let hosts = || cluster.hosts.iter();
+    let records = ["raft", "ledger", "supervisor", "trust"];
+    let disk = hosts().map(|host| {
+        let of = |name: &&str| on_disk(&host.directory.join("updater").join(name));
+        records.iter().map(of).sum::<u64>()
+    });
+    let memory = hosts().map(|host| resident(host.daemon_pid().unwrap()));
+    (disk.max().unwrap(), memory.max().unwrap())
+}
+
+/// What an operator's nightly job types.
+async fn export(cluster: &Cluster, file: &Path) {
+    told(cluster, "n1", &["snapshot", "propose"]).await;
+    let journal = typed(cluster, "n2", &["journal", "export"]).await;
+    fs::write(file, journal.stdout).unwrap();
+    let file = file.display().to_string();
+    told(cluster, "n3", &["journal", "verify", &file]).await;
+    told(cluster, "n1", &["journal", "prune", &file, "--keep", "0s"]).await;
+}
+
+/// The most that any host has.
+fn binaries(cluster: &Cluster) -> usize {
+    let count = |path: PathBuf| fs::read_dir(path).map_or(0, Iterator::count);
+    let hosts = cluster.hosts.iter().map(|host| {
+        let updater = host.directory.join("updater");
+        count(updater.join("artifacts")) + count(updater.join("backups"))
+    });
+    hosts.max().unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a hundred rolls take half an hour: cargo test --test daemons endurance -- --ignored"]
+async fn rolls_for_ever_leave_disk_and_memory_flat() {
+    let cluster = stage::cluster().await;
+    let mut releases = Vec::new();
+    for version in ["1.1.0", "1.2.0"] {
+        let published = cluster.publish(&Recipe::sound(version), version).await;
+        releases.push(published.unwrap());
+    }
+    let asked = std::env::var("ROLLS").ok();
+    let rolls = asked.map_or(ROLLS, |rolls| rolls.parse().unwrap());
+    let mut seen = Vec::new();
+    for roll in 1..=rolls {
+        let new = match roll % NEW_EVERY {
+            0 => {
+                let version = format!("1.3.{roll}");
+                let published = cluster.publish(&Recipe::sound(&version), &version).await;
+                Some(published.unwrap())
+            }
+            _ => None,
+        };
+        let known = &releases[roll % releases.len()];
+        let (release, url) = new.as_ref().unwrap_or(known);
+        let mut body = acts::body(&cluster, release, url, OnNodeFailure::RollbackNode);
+        body["strategy"]["allow_downgrade"] = json!(true);
+        let key = format!("roll-{roll}");
+        let plan = cluster.api.begin_plan(&body, &key).await.unwrap();
+        let path = format!("/plans/{plan}");
+        let ended = wait_for(PATIENCE, "the roll ends", async || {
+            let shown = cluster.api.get(&path, PATIENCE).await.ok()?;
+            let status = shown["plan"]["status"].as_str()?.to_owned();
+            (!["Pending", "InProgress"].contains(&status.as_str())).then_some((status, shown))
+        });
+        let (status, shown) = ended.await;
+        assert_eq!(status, "Completed", "roll {roll}: {shown:#}");
+        if roll % (rolls / 10).max(1) == 0 {
+            let exported = cluster.hosts[0].directory.join(format!("{roll}.jsonl"));
+            export(&cluster, &exported).await;
+            let (disk, memory) = held(&cluster);
+            println!(
+                "after {roll} rolls: {} KiB on disk and {} binaries, {} MiB in memory",
+                disk / 1024,
+                binaries(&cluster),
+                memory / MIB
+            );
+            seen.push((disk, memory));
+        }
+    }
+    let (early, late) = seen.split_at(seen.len() / 2);
+    let disk = |seen: &[(u64, u64)]| seen.iter().map(|(disk, _)| *disk).max().unwrap();
+    let memory = |seen: &[(u64, u64)]| seen.iter().map(|(_, memory)| *memory).max().unwrap();
+    // Both rise until what they keep is complete: fifty plans, and what RocksDB writes before it compacts.
+    if rolls >= ROLLS {
+        assert!(disk(late) <= disk(early) * 5 / 4, "disk: {seen:?}");
+        assert!(memory(late) <= memory(early) * 5 / 4, "memory: {seen:?}");
+    }
+    // Old ones go once a minute.
+    wait_for(3 * PATIENCE, "old binaries go", async || {
+        (binaries(&cluster) <= BINARIES_MAX).then_some(())
+    })
+    .await;
+}

@@ -1,0 +1,166 @@
+//! What stands before a roll, by what is typed: an owner's yes from a program outside, the databases' own backups, and a
+//! point of no return.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+
+use aegis_updates_testbed::cluster::Cluster;
+use aegis_updates_testbed::releases::Recipe;
+use aegis_updates_testbed::stage;
+use aegis_updates_testbed::stage::{HASTE, PATIENCE, told, typed};
+use tokio::process::Command;
+
+use crate::agreed::Person;
+use crate::signed::{summary, versions};
+
+/// All that it printed, in one line.
+async fn ends(cluster: &Cluster, code: i32, line: &str) -> String {
+    let words: Vec<&str> = line
+        .split(' ')
+        .chain(["--yes", "--timeout", "90s"])
+        .collect();
+    let done = typed(cluster, "n1", &words).await;
+    let said = String::from_utf8_lossy(&done.stderr) + String::from_utf8_lossy(&done.stdout);
+    assert_eq!(done.status.code(), Some(code), "{line}: {said}");
+    said.split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+/// As `roll` takes it.
+async fn published(cluster: &Cluster, version: &str, fault: &str) -> String {
+    let published = cluster
+        .publish(&Recipe::faulty(version, fault), version)
+        .await;
+    let (release, url) = published.unwrap();
+    format!(
+        "{version} --url {url} --sha256 {} {}",
+        release.sha256,
+        HASTE.join(" ")
+    )
+}
+
+/// The preview once refused every roll of a cluster in which a scope had approvers.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_program_follows_the_journal_and_approves_for_its_scope() {
+    for program in ["python3", "openssl"] {
+        if Command::new(program).arg("--help").output().await.is_err() {
+            return println!("skipped: needs {program}");
+        }
+    }
+    let cluster = stage::cluster().await;
+    stage::observe(&cluster).await;
+    let at = |name: &str| cluster.hosts[0].directory.join(name).display().to_string();
+    let ci = Person::new(&cluster, "ci").await;
+    let made = typed(
+        &cluster,
+        "n1",
+        &["token", "create", "--role", "operator", "--id", "dora"],
+    )
+    .await;
+    fs::write(at("dora"), made.stdout).unwrap();
+    ends(&cluster, 0, "scope set payments --nodes n2 --approvers ci").await;
+    let untested = published(&cluster, "1.0.1", "none").await;
+    let tested = published(&cluster, "1.1.0", "none").await;
+    fs::write(at("tested"), &tested).unwrap();
+    let _approver = Command::new("python3")
+        .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/examples/approver.py"))
+        .arg(format!("http://{}", cluster.hosts[2].ports.api.address()))
+        .args([ci.token, ci.key, at("tested")])
+        .kill_on_drop(true)
+        .spawn()
+        .unwrap();
+    let by_dora = format!("--scope payments --token-file {}", at("dora"));
+    ends(&cluster, 13, &format!("roll {untested} {by_dora} --detach")).await;
+    let played = ends(
+        &cluster,
+        0,
+        &format!("plan preview {tested} {by_dora} --simulate --snapshot"),
+    )
+    .await;
+    assert!(played.contains("Completed"), "{played}");
+    ends(&cluster, 0, &format!("roll {tested} {by_dora}")).await;
+    let journal = ends(&cluster, 0, "journal list --family UpgradeExecution").await;
+    assert!(
+        journal.contains("ci approved plan p-2") && !journal.contains("approved plan p-1"),
+        "{journal}"
+    );
+    assert!(!journal.contains("token ci created"), "{journal}");
+    let scope = ends(&cluster, 0, "scope show payments").await;
+    assert!(
+        scope.contains("plan pending") && scope.contains("versions 1.1.0"),
+        "{scope}"
+    );
+    let said = ends(&cluster, 0, "scope partitions payments").await;
+    assert!(
+        said.contains("during p-2"),
+        "not the one that waits: {said}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backups_come_first_and_past_the_point_of_no_return_a_newer_release_helps() {
+    let cluster = stage::cluster().await;
+    let observer = stage::observe(&cluster).await;
+    let backups = |host: usize| cluster.hosts[host].database_dir().join("backups");
+    fs::write(backups(2), "in the way").unwrap();
+    let bad = published(&cluster, "1.1.0", "never-healthy").await;
+    let open = fs::Permissions::from_mode(0o666);
+    fs::set_permissions(cluster.hosts[1].config_path(), open).unwrap();
+    let said = ends(&cluster, 0, &format!("plan preview {bad}")).await;
+    assert!(
+        said.contains("on n2:") && said.contains("chmod go-w"),
+        "{said}"
+    );
+    fs::set_permissions(
+        cluster.hosts[1].config_path(),
+        fs::Permissions::from_mode(0o600),
+    )
+    .unwrap();
+    let starts = observer.record().starts("n2", 0);
+    let roll = format!("roll {bad} --irreversible --snapshot --verify-deadline 2s");
+    let said = ends(&cluster, 13, &roll).await;
+    assert!(
+        said.contains("CANNOT BE ROLLED BACK") && said.contains("the database backup on n3 failed"),
+        "{said}"
+    );
+    assert_eq!(observer.record().starts("n2", 0), starts);
+    let said = ends(&cluster, 0, "upgrade status").await;
+    assert_eq!(
+        said,
+        "Upgrade: version 1.1.0 Ready devices: 3/3 Threshold: 3"
+    );
+
+    fs::remove_file(backups(2)).unwrap();
+    let said = ends(&cluster, 13, "plan resume").await;
+    assert!(
+        said.contains("cannot roll back because the release is irreversible")
+            && said.matches("aegis-updates rollback").count() == 1
+            && said.contains("rollback p-1 --restore"),
+        "{said}"
+    );
+    let taken = cluster.api.get("/snapshots", PATIENCE).await.unwrap();
+    for (number, host) in cluster.hosts.iter().enumerate() {
+        let backup = taken["snapshots"][0]["backups"][&host.name].as_str();
+        assert!(backups(number).join(backup.unwrap()).is_dir(), "{taken}");
+    }
+    let said = ends(&cluster, 3, "rollback").await;
+    assert!(said.contains("past its point of no return"), "{said}");
+
+    // The mended release is cancelled after two nodes, and continued.
+    let good = published(&cluster, "1.1.1", "none").await;
+    let mistyped = good.replace("/1.1.1", "/nope");
+    let said = ends(&cluster, 3, &format!("roll {mistyped} --instead")).await;
+    assert!(said.contains("p-1 was not cancelled"), "{said}");
+    ends(
+        &cluster,
+        13,
+        &format!("plan supersede p-1 {good} --irreversible --canary 2"),
+    )
+    .await;
+    told(&cluster, "n1", &["--yes", "plan", "cancel"]).await;
+    let said = ends(&cluster, 0, "plan continue").await;
+    assert!(
+        said.contains("2 of 3 nodes already up to date") && !said.contains("To roll back"),
+        "{said}"
+    );
+    assert_eq!(versions(&summary(&cluster).await), ["1.1.1"; 3]);
+}

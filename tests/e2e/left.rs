@@ -1,0 +1,50 @@
+//! A host that is handed back.
+
+use std::path::Path;
+
+use aegis_updates_testbed::stage;
+
+/// What of the updater's lies beside the database.
+fn traces(directory: &Path) -> Vec<String> {
+    let entries = std::fs::read_dir(directory).unwrap();
+    let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
+    names
+        .filter(|name| name.contains("aegis-updates"))
+        .collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_host_that_leaves_keeps_its_database_and_nothing_else() {
+    let mut cluster = stage::cluster().await;
+    let observer = stage::observe(&cluster).await;
+    let leader = cluster.leader().await.unwrap();
+    let name = cluster.names().into_iter().find(|name| *name != leader);
+    let name = name.unwrap();
+    let life = || observer.record().running(&name).map(|process| process.life);
+    let before = life();
+    stage::remove(&cluster, &name).await;
+    let host = cluster.host(&name).unwrap();
+    let config = host.config_path();
+    let leave = [
+        "--yes",
+        "node",
+        "leave",
+        "--config",
+        config.to_str().unwrap(),
+    ];
+    let refused = host.run(cluster.tools.command(), &leave).await.unwrap();
+    let said = String::from_utf8_lossy(&refused.stderr).into_owned();
+    assert!(
+        said.contains("stop the daemon on this host first"),
+        "{said}"
+    );
+
+    cluster.host_mut(&name).unwrap().stop().await.unwrap();
+    let host = cluster.host(&name).unwrap();
+    assert_eq!(traces(&host.directory).len(), 1);
+    let left = host.run(cluster.tools.command(), &leave).await.unwrap();
+    assert!(left.status.success(), "{left:?}");
+    assert!(!host.directory.join("updater").exists());
+    assert_eq!(traces(&host.directory), Vec::<String>::new());
+    assert_eq!(life(), before, "its database runs on");
+}

@@ -1,0 +1,140 @@
+//! What an operator does to hosts without a new release: a node is drained for work on its host, and the databases restart
+//! with other settings.
+
+use std::fs;
+use std::io::Write as _;
+use std::process::Stdio;
+
+use aegis_updates_testbed::cluster::Cluster;
+use aegis_updates_testbed::cluster::end::processes_below;
+use aegis_updates_testbed::stage;
+use aegis_updates_testbed::stage::{HASTE, PATIENCE, kill, told, typed};
+use aegis_updates_testbed::support::http::request;
+use aegis_updates_testbed::support::wait::{wait_for, wait_until};
+use tokio::io::{AsyncBufReadExt as _, BufReader};
+use tokio::process::Child;
+use tokio::time::timeout;
+
+/// The process of a host's database, with all that it was started with.
+pub fn database(cluster: &Cluster, on: &str) -> Option<(u32, String)> {
+    let host = cluster.host(on).unwrap();
+    let started_with = |pid: u32| {
+        let read = |file| fs::read(format!("/proc/{pid}/{file}")).unwrap_or_default();
+        let words = [read("cmdline"), read("environ")].concat();
+        let words = String::from_utf8_lossy(&words).replace('\0', " ");
+        words.contains("--node-id").then_some((pid, words))
+    };
+    let mut running = processes_below(&host.directory).into_iter();
+    running.find_map(started_with)
+}
+
+async fn is_ready(cluster: &Cluster, on: &str) -> bool {
+    let probes = cluster.host(on).unwrap().ports.probes.address();
+    let answer = request("GET", &probes.to_string(), "/ready", None).await;
+    answer.is_ok_and(|answer| answer.status == 200)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_drained_node_stays_away_whatever_is_done_to_its_host() {
+    let mut cluster = stage::cluster().await;
+    let observer = stage::observe(&cluster).await;
+    let drain = ["--reason", "a new kernel", "--yes", "node", "drain", "n2"];
+    let drained = typed(&cluster, "n1", &[&drain, &HASTE[..]].concat()).await;
+    assert!(drained.status.success(), "{drained:?}");
+    assert!(!is_ready(&cluster, "n2").await);
+
+    // As a reboot does it: all of the host ends, and comes back.
+    let (before, _) = database(&cluster, "n2").unwrap();
+    cluster.host_mut("n2").unwrap().kill().await.unwrap();
+    kill(before);
+    cluster.start_daemon("n2").unwrap();
+    wait_for(PATIENCE, "its database runs again", async || {
+        let (now, _) = database(&cluster, "n2")?;
+        (now != before).then_some(())
+    })
+    .await;
+    stage::all_healthy(&cluster, &observer).await;
+    assert!(!is_ready(&cluster, "n2").await);
+    let status = typed(&cluster, "n3", &["status"]).await;
+    let screen = String::from_utf8_lossy(&status.stdout).into_owned();
+    assert!(
+        screen.starts_with("MAINTENANCE  n2: a new kernel"),
+        "{screen}"
+    );
+
+    told(&cluster, "n1", &["cluster", "can-stop", "n2"]).await;
+    let waiting = must_wait(&cluster, "n3").await;
+    told(&cluster, "n1", &["node", "undrain", "n2"]).await;
+    assert!(is_ready(&cluster, "n2").await);
+    may_go(waiting).await;
+
+    let log = cluster.host("n2").unwrap().directory.join("database.log");
+    let mut log = fs::File::options().append(true).open(log).unwrap();
+    writeln!(log, "only n2 wrote \x1b[2J this").unwrap();
+    let logs = typed(&cluster, "n1", &["node", "logs", "n2"]).await;
+    let lines = String::from_utf8_lossy(&logs.stdout);
+    assert!(lines.contains("only n2 wrote  [2J this"), "{logs:?}");
+
+    // As a package does it. The daemon that is stopped may lead.
+    cluster.host_mut("n2").unwrap().stop().await.unwrap();
+    let waiting = must_wait(&cluster, "n3").await;
+    cluster.start_daemon("n2").unwrap();
+    may_go(waiting).await;
+}
+
+/// `can-stop` says no, and the same with `--wait` has said why it waits.
+async fn must_wait(cluster: &Cluster, node: &str) -> Child {
+    let asks = ["cluster", "can-stop", node];
+    wait_until(PATIENCE, "it says no", async || {
+        typed(cluster, "n1", &asks).await.status.code() == Some(3)
+    })
+    .await;
+    let mut command = stage::command(cluster, "n1");
+    command.args(asks).arg("--wait").stderr(Stdio::piped());
+    let mut waiting = command.kill_on_drop(true).spawn().unwrap();
+    let mut said = BufReader::new(waiting.stderr.as_mut().unwrap()).lines();
+    let first = timeout(PATIENCE, said.next_line()).await.unwrap().unwrap();
+    assert_eq!(first, Some(format!("{node} cannot be stopped safely now")));
+    waiting
+}
+
+/// After its no, it ends with yes.
+async fn may_go(waiting: Child) {
+    let ended = timeout(PATIENCE, waiting.wait_with_output()).await;
+    let ended = ended.unwrap().unwrap();
+    assert!(ended.status.success(), "{ended:?}");
+}
+
+/// Says the same to each host's configuration, and restarts the databases.
+pub async fn restart(cluster: &Cluster, settings: impl Fn(&str) -> String) -> std::process::Output {
+    for host in &cluster.hosts {
+        let path = host.config_path();
+        let text = fs::read_to_string(&path).unwrap();
+        fs::write(&path, settings(&text)).unwrap();
+    }
+    typed(cluster, "n1", &[&["--yes", "restart"], &HASTE[..]].concat()).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_settings_arrive_with_a_restart_and_go_where_they_do_not_serve() {
+    let cluster = stage::cluster().await;
+    let observer = stage::observe(&cluster).await;
+    let begin = "[database.environment]\n";
+    let named = |text: &str| text.replace(begin, &format!("{begin}SETTING = \"new\"\n"));
+    let done = restart(&cluster, named).await;
+    assert!(done.status.success(), "{done:?}");
+    for host in ["n1", "n2", "n3"] {
+        let (_, started_with) = database(&cluster, host).unwrap();
+        assert!(started_with.contains("SETTING=new"), "{started_with}");
+    }
+
+    let unknown = |text: &str| text.replacen("\"--host\"", "\"--no-such-thing\", \"--host\"", 1);
+    let refused = restart(&cluster, unknown).await;
+    assert_eq!(refused.status.code(), Some(11), "{refused:?}");
+    stage::all_healthy(&cluster, &observer).await;
+    for host in ["n1", "n2", "n3"] {
+        let (_, started_with) = database(&cluster, host).unwrap();
+        assert!(started_with.contains("SETTING=new"), "{started_with}");
+        assert!(!started_with.contains("--no-such-thing"), "{started_with}");
+    }
+}

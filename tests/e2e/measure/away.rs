@@ -1,0 +1,154 @@
+//! How long a node is out of the balancer in a roll, beside a careful person who does the same with the same waits: out of
+//! the balancer, until no request is under way; stop, new file, start, as many healthy answers; back.
+
+use std::fs;
+use std::time::Duration;
+
+use aegis_updates_core::journal::fact::Fact;
+use aegis_updates_core::plans::deadlines::Deadlines;
+use aegis_updates_core::plans::progress::Step;
+use aegis_updates_core::plans::strategy::OnNodeFailure;
+use aegis_updates_host::process::connections;
+use aegis_updates_testbed::cluster::host::Host;
+use aegis_updates_testbed::journal::Journal;
+use aegis_updates_testbed::releases::Recipe;
+use aegis_updates_testbed::stage::PATIENCE;
+use aegis_updates_testbed::support::node::Place;
+use aegis_updates_testbed::support::release::reference_node;
+use aegis_updates_testbed::support::wait::wait_for;
+use aegis_updates_testbed::{acts, stage, wire};
+use reqwest::StatusCode;
+use rustix::process::Signal;
+use serde_json::json;
+use tokio::time::{Instant, sleep};
+
+use super::{TIMINGS, at_share, number};
+
+/// Finer than what is compared.
+const LAP: Duration = Duration::from_millis(2);
+/// `ss` typed again and again, and about as often as a host looks.
+const CONNECTIONS_LAP: Duration = Duration::from_millis(100);
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a measurement: `cargo xtask measure away`"]
+async fn away() {
+    let cluster = stage::cluster_on(TIMINGS, &Recipe::sound("1.0.0")).await;
+    stage::observe(&cluster).await;
+    let (mut rolled_ms, mut by_hand_ms) = (Vec::new(), Vec::new());
+    for roll in 1..=number("N", 5) {
+        let version = format!("1.{roll}.0");
+        let (release, url) = cluster
+            .publish(&Recipe::sound(&version), &version)
+            .await
+            .unwrap();
+        let body = acts::body(&cluster, &release, &url, OnNodeFailure::RollbackNode);
+        let plan = cluster.api.begin_plan(&body, &version).await.unwrap();
+        let [one, two, three] = [0, 1, 2].map(|host| out_of_balancer(&cluster.hosts[host]));
+        let (one, two, three) = tokio::join!(one, two, three);
+        rolled_ms.extend([one, two, three]);
+        let path = format!("/plans/{plan}");
+        wait_for(PATIENCE, "the roll ends", async || {
+            let shown = cluster.api.get(&path, PATIENCE).await.ok()?;
+            (shown["plan"]["status"] == json!("Completed")).then_some(())
+        })
+        .await;
+        for _ in &cluster.hosts {
+            by_hand_ms.push(by_hand(&version).await);
+        }
+    }
+    let mut journal = Journal::new(cluster.api.clone());
+    journal.read_on().await.unwrap();
+    rolled_ms.sort_unstable();
+    by_hand_ms.sort_unstable();
+    println!(
+        "measure away: n={} rolled_ms={} by_hand_ms={} slowest_ms={} own_ms={}",
+        rolled_ms.len(),
+        at_share(&rolled_ms, 0.5),
+        at_share(&by_hand_ms, 0.5),
+        at_share(&rolled_ms, 1.0),
+        at_share(&own_ms(&journal), 0.5),
+    );
+}
+
+/// For each node, in order: the time since the node before it was done, less the steps that wait for clients or database.
+fn own_ms(journal: &Journal) -> Vec<u64> {
+    let (mut all, mut own, mut since) = (Vec::new(), 0, None);
+    for record in &journal.records {
+        let is_ours = match &record.fact {
+            Fact::StepEntered { step, .. } => {
+                matches!(step, Step::Flushing | Step::BackingUp | Step::Swapping)
+            }
+            Fact::Answered { .. } => true,
+            _ => continue,
+        };
+        own += since.map_or(0, |since| record.at_ms - since);
+        since = is_ours.then_some(record.at_ms);
+        if let Fact::Answered { answer, .. } = &record.fact {
+            all.extend(answer.eq_ignore_ascii_case("updated").then_some(own));
+            own = 0;
+        }
+    }
+    all.sort_unstable();
+    all
+}
+
+async fn out_of_balancer(host: &Host) -> u64 {
+    let turns = async |ready: bool| {
+        let end = Instant::now() + PATIENCE;
+        while Instant::now() < end {
+            let answer = wire::get(&host.ports.probes.address(), "/ready", PATIENCE).await;
+            if matches!(answer, Ok((StatusCode::OK, _))) == ready {
+                return Instant::now();
+            }
+            sleep(LAP).await;
+        }
+        panic!("{} is not ready={ready}", host.name);
+    };
+    let gone = turns(false).await;
+    let back = turns(true).await;
+    (back - gone).as_millis() as u64
+}
+
+async fn by_hand(version: &str) -> u64 {
+    let Deadlines {
+        health_interval,
+        health_successes,
+        ..
+    } = Deadlines::default();
+    let directory = tempfile::tempdir().unwrap();
+    let [installed, new] = ["database", "new"].map(|name| directory.path().join(name));
+    for (path, version) in [(&installed, "1.0.0"), (&new, version)] {
+        let recipe = Recipe::sound(version);
+        recipe.mint(&reference_node(), path).await.unwrap();
+    }
+    let places = Place::cluster(directory.path(), 3);
+    let (place, others) = places.split_first().unwrap();
+    let _others = others
+        .iter()
+        .map(|place| place.start(&new))
+        .collect::<Vec<_>>();
+    let mut node = place.start_healthy(&installed).await;
+    for other in others {
+        other.wait_healthy().await;
+    }
+    let gone = Instant::now();
+    sleep(TIMINGS.drain_grace.as_duration()).await;
+    while connections(place.port.number).await.unwrap() > 0 {
+        sleep(CONNECTIONS_LAP).await;
+    }
+    node.signal(Signal::TERM);
+    node.exit(PATIENCE).await;
+    fs::rename(&new, &installed).unwrap();
+    let _node = place.start(&installed);
+    let mut good = 0;
+    while good < health_successes {
+        good = match place.is_healthy().await {
+            true => good + 1,
+            false => 0,
+        };
+        if good < health_successes {
+            sleep(health_interval.as_duration()).await;
+        }
+    }
+    gone.elapsed().as_millis() as u64
+}

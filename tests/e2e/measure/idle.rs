@@ -1,0 +1,53 @@
+//! What a daemon costs while there is nothing to do: the share of a core, and its memory.
+
+use std::fs;
+use std::time::Duration;
+
+use aegis_updates_testbed::releases::Recipe;
+use aegis_updates_testbed::stage;
+use tokio::time::{Instant, sleep};
+
+use super::{TIMINGS, number};
+
+/// Joining and the first looks are over.
+const SETTLE: Duration = Duration::from_secs(10);
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a measurement: `cargo xtask measure idle`"]
+async fn idle() {
+    let seconds = number("SECONDS", 30);
+    let cluster = stage::cluster_on(TIMINGS, &Recipe::sound("1.0.0")).await;
+    sleep(SETTLE).await;
+    let leader = cluster.leader().await.unwrap();
+    let pids = cluster.hosts.iter().map(|host| host.daemon_pid().unwrap());
+    let before: Vec<_> = pids.map(|pid| (pid, ran(pid), Instant::now())).collect();
+    sleep(Duration::from_secs(seconds)).await;
+    for (host, (pid, ran_before, at)) in cluster.hosts.iter().zip(before) {
+        let share = (ran(pid) - ran_before).as_secs_f64() / at.elapsed().as_secs_f64();
+        println!(
+            "measure idle: {} leads={} core={:.2}% resident={} KiB of which anonymous={} KiB",
+            host.name,
+            host.name == leader,
+            share * 100.0,
+            memory(pid, "VmRSS"),
+            memory(pid, "RssAnon"),
+        );
+    }
+}
+
+/// The time that all threads of the process were on a processor.
+fn ran(pid: u32) -> Duration {
+    let threads = fs::read_dir(format!("/proc/{pid}/task")).unwrap();
+    let ran = threads.map(|thread| {
+        let text = fs::read_to_string(thread.unwrap().path().join("schedstat")).unwrap();
+        let first = text.split(' ').next().unwrap();
+        first.parse::<u64>().unwrap()
+    });
+    Duration::from_nanos(ran.sum())
+}
+
+fn memory(pid: u32, what: &str) -> u64 {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
+    let line = status.lines().find(|line| line.starts_with(what)).unwrap();
+    line.split_whitespace().nth(1).unwrap().parse().unwrap()
+}

@@ -1,0 +1,86 @@
+//! How long three hosts take to hold a large release, beside three plain downloads of it to the same disk in the same
+//! minute. A host holds it once it is verified, synced and lies under its digest.
+
+use std::fs::OpenOptions;
+use std::io::Write as _;
+use std::process::Stdio;
+
+use aegis_updates_testbed::releases::{Recipe, Release};
+use aegis_updates_testbed::stage;
+use aegis_updates_testbed::stage::{PATIENCE, typed};
+use aegis_updates_testbed::support::release::reference_node;
+use aegis_updates_testbed::support::wait::wait_until;
+use tokio::process::Command;
+use tokio::time::Instant;
+
+use super::number;
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a measurement: `cargo xtask measure sharing`"]
+async fn sharing() {
+    let cluster = stage::cluster().await;
+    stage::observe(&cluster).await;
+    let origin = cluster.origin.as_ref().unwrap();
+    let path = origin.path("large");
+    let recipe = Recipe::sound("1.1.0");
+    recipe.mint(&reference_node(), &path).await.unwrap();
+    let mut file = OpenOptions::new().append(true).open(&path).unwrap();
+    for block in 0..number("MEGABYTES", 200) {
+        file.write_all(&vec![block as u8; 1 << 20]).unwrap();
+    }
+    drop(file);
+    let release = Release::of("1.1.0", &path).unwrap();
+    let size = std::fs::metadata(&path).unwrap().len();
+    let url = origin.url("large");
+
+    let began = Instant::now();
+    let to = tempfile::tempdir_in(&cluster.hosts[0].directory).unwrap();
+    let fetched = [1, 2, 3].map(|number| {
+        let to = to.path().join(number.to_string()).display().to_string();
+        let fetch = format!("curl -s {url} | tee {to} | sha256sum && sync {to}");
+        let mut command = Command::new("sh");
+        let command = command.args(["-c", &fetch]).stdout(Stdio::null());
+        command.spawn().unwrap()
+    });
+    for mut child in fetched {
+        assert!(child.wait().await.unwrap().success());
+    }
+    let plain = began.elapsed();
+
+    let before = origin.sent();
+    let words = [
+        "--yes",
+        "roll",
+        "1.1.0",
+        "--url",
+        &url,
+        "--sha256",
+        &release.sha256,
+    ];
+    let began = Instant::now();
+    let rolling = typed(&cluster, "n1", &words);
+    let held = async {
+        let places = cluster.hosts.iter().map(|host| {
+            host.directory
+                .join("updater/artifacts")
+                .join(&release.sha256)
+        });
+        let places: Vec<_> = places.collect();
+        wait_until(PATIENCE, "all hold it", async || {
+            places.iter().all(|place| place.exists())
+        })
+        .await;
+        began.elapsed()
+    };
+    let shared = tokio::select! {
+        shared = held => shared,
+        done = rolling => panic!("{done:?}"),
+    };
+    let sent = (origin.sent() - before) as f64 / size as f64;
+    println!(
+        "measure sharing: bytes={size} shared_ms={} plain_ms={} origin_sent={sent:.2}",
+        shared.as_millis(),
+        plain.as_millis()
+    );
+    assert!(sent < 1.1);
+}

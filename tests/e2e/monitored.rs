@@ -1,0 +1,110 @@
+//! What monitoring sees of a roll that goes wrong: a real Prometheus reads all daemons, and every panel of the dashboard
+//! that we ship finds something in it.
+
+use std::fs;
+use std::net::TcpListener;
+use std::process::{Child, Command, Stdio};
+
+use aegis_updates_testbed::cluster::Cluster;
+use aegis_updates_testbed::releases::Recipe;
+use aegis_updates_testbed::stage;
+use aegis_updates_testbed::stage::{HASTE, PATIENCE, typed};
+use aegis_updates_testbed::support::http::request;
+use aegis_updates_testbed::support::release::reference_node;
+use aegis_updates_testbed::support::wait::{wait_for, wait_until};
+use serde_json::Value;
+
+const DASHBOARD: &str = include_str!("../../deploy/grafana/aegis-updates.json");
+
+pub struct Prometheus {
+    process: Child,
+    pub address: String,
+}
+
+impl Prometheus {
+    /// `None`: this machine has none.
+    pub fn start(cluster: &Cluster) -> Option<Self> {
+        let probes = cluster.hosts.iter().map(|host| host.ports.probes.address());
+        let targets: Vec<String> = probes.map(|address| format!("\"{address}\"")).collect();
+        // What the origin serves as `numbers` is read as well, from when it is there.
+        let origin = cluster.origin.as_ref()?.url("");
+        let origin = origin.trim_start_matches("http://").trim_end_matches('/');
+        let config = format!(
+            "global: {{ scrape_interval: 250ms, scrape_timeout: 250ms }}\nscrape_configs:\n  - job_name: aegis-updates\n    \
+             static_configs: [ {{ targets: [{}] }} ]\n  - job_name: numbers\n    metrics_path: /numbers\n    \
+             static_configs: [ {{ targets: [\"{origin}\"] }} ]\n",
+            targets.join(", ")
+        );
+        let directory = cluster.directory().join("prometheus");
+        fs::create_dir(&directory).unwrap();
+        fs::write(directory.join("prometheus.yml"), config).unwrap();
+        let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr();
+        let address = free.unwrap().to_string();
+        let mut command = Command::new("prometheus");
+        command.current_dir(&directory);
+        command.arg(format!("--web.listen-address={address}"));
+        command.args(["--config.file=prometheus.yml", "--storage.tsdb.path=data"]);
+        command.stdout(Stdio::null()).stderr(Stdio::null());
+        let process = command.spawn().ok()?;
+        Some(Self { process, address })
+    }
+
+    /// How many series this gave at any time until now.
+    async fn rows(&self, query: &str) -> usize {
+        let whenever = format!("last_over_time(({query})[10m:250ms])");
+        let whenever: String = url::form_urlencoded::byte_serialize(whenever.as_bytes()).collect();
+        let path = format!("/api/v1/query?query={whenever}");
+        let answer = request("GET", &self.address, &path, None).await;
+        let answer = answer.map(|answer| answer.json()).unwrap_or_default();
+        answer["data"]["result"].as_array().map_or(0, Vec::len)
+    }
+}
+
+impl Drop for Prometheus {
+    fn drop(&mut self) {
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_panel_shows_something_of_a_roll_that_went_back() {
+    let cluster = stage::cluster().await;
+    stage::observe(&cluster).await;
+    let Some(prometheus) = Prometheus::start(&cluster) else {
+        println!("skipped: needs prometheus");
+        return;
+    };
+    let all = "sum(aegis_updates_node_healthy) == 3";
+    wait_for(PATIENCE, "it reads all daemons", async || {
+        (prometheus.rows(all).await == 1).then_some(())
+    })
+    .await;
+    let origin = cluster.origin.as_ref().unwrap();
+    let bad = Recipe::faulty("1.1.0", "never-healthy");
+    let release = bad.mint(&reference_node(), &origin.path("1.1.0")).await;
+    let (url, sha256) = (origin.url("1.1.0"), release.unwrap().sha256);
+    let roll = ["--yes", "roll", "1.1.0", "--url", &url, "--sha256", &sha256];
+    let soon = ["--verify-deadline", "3s"];
+    let refused = typed(&cluster, "n2", &[&roll[..], &soon, &HASTE].concat()).await;
+    assert_eq!(refused.status.code(), Some(11), "{refused:?}");
+
+    for query in [
+        "aegis_updates_rollback_total{class=\"health_gate_failed\"} == 1",
+        "aegis_updates_step_duration_seconds{step=\"Verifying\"} > 0",
+        "aegis_updates_node_drained == 1",
+        "aegis_updates_token_expiry_seconds > 86400",
+        "aegis_updates_artifact_bytes_total{source=\"origin\"} > 1e6",
+        "aegis_updates_artifact_bytes_total{source=\"member\"} > 1e6",
+    ] {
+        wait_until(PATIENCE, query, async || prometheus.rows(query).await > 0).await;
+    }
+    let dashboard: Value = serde_json::from_str(DASHBOARD).unwrap();
+    for panel in dashboard["panels"].as_array().unwrap() {
+        let query = panel["targets"][0]["expr"].as_str().unwrap();
+        wait_for(PATIENCE, query, async || {
+            (prometheus.rows(query).await > 0).then_some(())
+        })
+        .await;
+    }
+}

@@ -1,0 +1,126 @@
+//! Messages about a roll: one for each event, signed, sent again until somebody takes them, and not lost with the leader.
+
+use std::fs;
+use std::sync::{Arc, Mutex};
+
+use aegis_updates_server::control::notifier::signature;
+use aegis_updates_testbed::releases::Recipe;
+use aegis_updates_testbed::stage;
+use aegis_updates_testbed::stage::{HASTE, PATIENCE, told};
+use aegis_updates_testbed::support::wait::wait_for;
+use axum::Router;
+use axum::extract::{Path, State};
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::IntoResponse;
+use axum::routing::post;
+use serde_json::Value;
+use tokio::net::TcpListener;
+
+const SECRET: &str = "only-theirs";
+
+/// One try of a daemon.
+#[derive(Debug, Clone)]
+struct Came {
+    /// Each host posts to a path of its own name.
+    path: String,
+    is_signed: bool,
+    is_taken: bool,
+    message: Value,
+}
+
+#[derive(Default)]
+struct Hook {
+    came: Vec<Came>,
+    /// The leader that was killed.
+    dead: Option<String>,
+}
+
+type Shared = Arc<Mutex<Hook>>;
+
+/// Redirects the first message. That of the roll's end it takes only once a leader was killed, and from another.
+async fn hook(
+    State(hook): State<Shared>,
+    Path(path): Path<String>,
+    headers: HeaderMap,
+    body: String,
+) -> impl IntoResponse {
+    let signed = headers["x-aegis-updates-signature"].to_str().unwrap();
+    let time = signed.trim_start_matches("t=").split(',').next().unwrap();
+    let message: Value = serde_json::from_str(&body).unwrap();
+    let mut hook = hook.lock().unwrap();
+    let is_successor = hook.dead.as_ref().is_some_and(|dead| *dead != path);
+    let status = match message["event"].as_str() {
+        _ if hook.came.is_empty() => StatusCode::TEMPORARY_REDIRECT,
+        Some("plan_completed") if !is_successor => StatusCode::SERVICE_UNAVAILABLE,
+        _ => StatusCode::NO_CONTENT,
+    };
+    hook.came.push(Came {
+        path,
+        is_signed: signed == signature(SECRET, time.parse().unwrap(), &body),
+        is_taken: status.is_success(),
+        message,
+    });
+    (status, [("location", "/elsewhere")])
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_message_comes_for_each_event_whoever_leads() {
+    let mut cluster = stage::cluster().await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let shared = Shared::default();
+    let webhook = Router::new().route("/{path}", post(hook));
+    tokio::spawn(axum::serve(listener, webhook.with_state(shared.clone())).into_future());
+    stage::configure(&mut cluster, "[notify]", |host| {
+        let (url_file, secret_file) = (host.directory.join("url"), host.directory.join("secret"));
+        fs::write(&url_file, format!("http://{address}/{}", host.name)).unwrap();
+        fs::write(&secret_file, SECRET).unwrap();
+        format!("[notify]\nurl_file = {url_file:?}\nsecret_file = {secret_file:?}")
+    })
+    .await;
+    stage::observe(&cluster).await;
+    let (release, url) = cluster
+        .publish(&Recipe::sound("1.1.0"), "1.1.0")
+        .await
+        .unwrap();
+    let roll = [
+        "--yes",
+        "roll",
+        "1.1.0",
+        "--url",
+        &url,
+        "--sha256",
+        &release.sha256,
+    ];
+    // Leadership changes in it, since the leader's node is taken as well.
+    told(&cluster, "n2", &[&roll[..], &HASTE].concat()).await;
+
+    let came = || shared.lock().unwrap().came.clone();
+    let end = |is_taken: bool| {
+        let is_it =
+            |one: &Came| one.message["event"] == "plan_completed" && one.is_taken == is_taken;
+        came().into_iter().rfind(is_it)
+    };
+    let refused = wait_for(PATIENCE, "its end is sent", async || end(false)).await;
+    cluster
+        .host_mut(&refused.path)
+        .unwrap()
+        .kill()
+        .await
+        .unwrap();
+    shared.lock().unwrap().dead = Some(refused.path);
+    let taken = wait_for(PATIENCE, "another leader sends it", async || end(true)).await;
+    assert_eq!(taken.message["id"], refused.message["id"]);
+    assert_eq!(taken.message["text"], "the roll to 1.1.0 (p-1) completed");
+    let cost = taken.message["cost"].as_str().unwrap();
+    assert!(cost.starts_with("out of rotation: up to 1 of 3"), "{cost}");
+
+    let came = came();
+    let is_sound = |one: &Came| one.is_signed && one.path != "elsewhere";
+    assert!(came.iter().all(is_sound), "{came:#?}");
+    let taken: Vec<&Came> = came.iter().filter(|one| one.is_taken).collect();
+    let events: Vec<&Value> = taken.iter().map(|one| &one.message["event"]).collect();
+    assert_eq!(events, ["plan_began", "plan_completed"], "{came:#?}");
+    assert_eq!(taken[0].message["id"], came[0].message["id"]);
+    assert_ne!(taken[0].message["id"], taken[1].message["id"]);
+}

@@ -1,0 +1,197 @@
+//! Releases as most release pages have them: an archive, and the digests of all files beside it.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::process::Command;
+
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_testbed::cluster::Cluster;
+use aegis_updates_testbed::cluster::host::Host;
+use aegis_updates_testbed::releases::Recipe;
+use aegis_updates_testbed::stage;
+use aegis_updates_testbed::stage::{HASTE, told, typed};
+use aegis_updates_testbed::support::release::reference_node;
+use aegis_updates_testbed::timings::Timings;
+
+use crate::workshop::Workshop;
+
+/// Carried to a cluster that reaches no web server: the repository in one archive, with more than one release in it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_repository_in_an_archive_is_trusted_and_rolled_from() {
+    let cluster = stage::cluster().await;
+    stage::observe(&cluster).await;
+    let workshop = Workshop::new(&cluster, "carried").await;
+    let older = workshop.sign("1.1.0").await;
+    let root = cluster.hosts[0].directory.join("1.root.json");
+    fs::copy(workshop.root(), &root).unwrap();
+    let origin = cluster.origin.as_ref().unwrap();
+    let archive = cluster.hosts[0].directory.join("carried.tar.gz");
+    let pack = || {
+        let mut tar = Command::new("tar");
+        let root = origin.path("");
+        tar.arg("-czf").arg(&archive).arg("-C").arg(root);
+        assert!(tar.arg("carried").status().unwrap().success());
+    };
+    pack();
+    let allowed = format!("{},upload://", origin.url(""));
+    told(
+        &cluster,
+        "n1",
+        &["--yes", "cluster", "set", "--url-allow", &allowed],
+    )
+    .await;
+    let (root, copy) = (root.display().to_string(), archive.display().to_string());
+    let at = origin.url("nowhere");
+    let trust = [
+        "--yes", "release", "trust", &root, "--at", &at, "--copy", &copy,
+    ];
+    told(&cluster, "n1", &trust).await;
+    let newest = workshop.sign("1.2.0").await;
+    workshop.sign("1.3.0").await;
+    pack();
+    let (repository, one) = (origin.path("carried"), format!("{copy}.one"));
+    let repository = repository.display().to_string();
+    let export = [
+        "release",
+        "archive",
+        "export",
+        &repository,
+        "1.2.0",
+        "--out",
+        &one,
+    ];
+    told(&cluster, "n2", &export).await;
+    assert!(!typed(&cluster, "n2", &export).await.status.success());
+    told(&cluster, "n2", &["release", "archive", "import", &one]).await;
+    let installed = |host: usize| fs::read(cluster.hosts[host].install_path()).unwrap();
+    let roll = [&["--yes", "roll", "1.1.0", "--file", &copy], &HASTE[..]].concat();
+    let rolled = typed(&cluster, "n2", &roll).await;
+    assert!(rolled.status.success(), "{rolled:?}");
+    let sent = fs::read(&older).unwrap();
+    assert!((0..3).all(|host| installed(host) == sent));
+    // It came with the import, to the member that was asked, and no other reads it at its origin.
+    let roll = [&["--yes", "roll", "1.2.0"], &HASTE[..]].concat();
+    let rolled = typed(&cluster, "n3", &roll).await;
+    assert!(rolled.status.success(), "{rolled:?}");
+    let sent = fs::read(&newest).unwrap();
+    assert!((0..3).all(|host| installed(host) == sent));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_url_of_an_archive_is_all_that_is_typed() {
+    let cluster = stage::cluster().await;
+    stage::observe(&cluster).await;
+    let origin = cluster.origin.as_ref().unwrap();
+    let packed = tempfile::tempdir().unwrap();
+    let program = packed.path().join("reference-1.1.0/bin/server");
+    fs::create_dir_all(program.parent().unwrap()).unwrap();
+    let recipe = Recipe::sound("1.1.0");
+    recipe.mint(&reference_node(), &program).await.unwrap();
+    fs::write(packed.path().join("reference-1.1.0/LICENSE"), "free").unwrap();
+    let name = "reference-1.1.0-linux.tar.gz";
+    let archive = origin.path(name);
+    let mut tar = Command::new("tar");
+    tar.arg("-czf").arg(&archive).arg("-C").arg(packed.path());
+    assert!(tar.arg("reference-1.1.0").status().unwrap().success());
+    let digest = Digest::of(&fs::read(&archive).unwrap());
+    fs::write(origin.path("SHA256SUMS"), format!("{digest}  {name}\n")).unwrap();
+
+    let url = origin.url(name);
+    let roll = [&["--yes", "roll", "1.1.0", "--url", &url], &HASTE[..]].concat();
+    let rolled = typed(&cluster, "n2", &roll).await;
+    assert!(rolled.status.success(), "{rolled:?}");
+    let installed = |host: usize| fs::read(cluster.hosts[host].install_path()).unwrap();
+    let sent = fs::read(&program).unwrap();
+    assert!((0..3).all(|host| installed(host) == sent));
+}
+
+/// Their programs would not run without the files beside them, so a directory is put in place as one, and goes back as one.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_release_of_several_files_is_put_in_place_and_taken_back_as_one() {
+    let wire = |host: &mut Host| {
+        let release = host.directory.join("aegis-1.0.0");
+        fs::create_dir_all(release.join("bin")).unwrap();
+        fs::write(release.join("words"), "1.0.0").unwrap();
+        let link = host.directory.join("current");
+        symlink("aegis-1.0.0", &link).unwrap();
+        host.release_link = Some(link);
+        Ok(())
+    };
+    let (tools, installed) = (stage::tools(Timings::DEMO), Recipe::sound("1.0.0"));
+    let cluster = Cluster::form_wired(tools, &installed, wire).await.unwrap();
+    stage::observe(&cluster).await;
+    let origin = cluster.origin.as_ref().unwrap();
+    let packed = tempfile::tempdir().unwrap();
+    let release = packed.path().join("aegis-1.1.0");
+    fs::create_dir_all(release.join("bin")).unwrap();
+    fs::write(release.join("words"), "1.1.0").unwrap();
+    let program = release.join("bin/database");
+    let recipe = Recipe::sound("1.1.0");
+    recipe.mint(&reference_node(), &program).await.unwrap();
+    let archive = origin.path("aegis-1.1.0.tar.gz");
+    let mut tar = Command::new("tar");
+    tar.arg("-czf").arg(&archive).arg("-C").arg(packed.path());
+    assert!(tar.arg("aegis-1.1.0").status().unwrap().success());
+
+    let words = || {
+        let words = cluster.hosts.iter().map(|host| {
+            let link = host.release_link.as_ref().unwrap();
+            fs::read_to_string(link.join("words")).unwrap()
+        });
+        words.collect::<Vec<_>>()
+    };
+    let alone = origin.path("program");
+    fs::copy(&program, &alone).unwrap();
+    let (url, digest) = (
+        origin.url("program"),
+        Digest::of(&fs::read(&program).unwrap()),
+    );
+    let digest = digest.to_string();
+    let roll = ["--yes", "roll", "1.1.0", "--url", &url, "--sha256", &digest];
+    let refused = typed(&cluster, "n1", &roll).await;
+    let said = String::from_utf8_lossy(&refused.stderr).into_owned();
+    assert!(
+        said.contains("roll an archive of the release directory"),
+        "{said}"
+    );
+    assert_eq!(words(), ["1.0.0"; 3]);
+
+    // As those type it who said once where all releases lie.
+    let digest = Digest::of(&fs::read(&archive).unwrap());
+    let sums = format!("{digest}  aegis-1.1.0.tar.gz\n");
+    fs::write(origin.path("SHA256SUMS"), sums).unwrap();
+    let source = origin.url("aegis-{version}.tar.gz");
+    let set = ["--yes", "cluster", "set", "--release-source", &source];
+    told(&cluster, "n1", &set).await;
+    let roll = ["--yes", "roll", "1.1.0"];
+    let rolled = typed(&cluster, "n2", &[&roll[..], &HASTE[..]].concat()).await;
+    assert!(rolled.status.success(), "{rolled:?}");
+    assert_eq!(words(), ["1.1.0"; 3]);
+    told(&cluster, "n3", &["--yes", "rollback"]).await;
+    assert_eq!(words(), ["1.0.0"; 3]);
+}
+
+/// One host had fetched all of it when the web server went, and another has something else under its name.
+#[tokio::test(flavor = "multi_thread")]
+async fn what_one_host_has_reaches_all_without_the_origin_and_past_a_member_with_wrong_bytes() {
+    let mut cluster = stage::cluster().await;
+    stage::observe(&cluster).await;
+    let origin = cluster.origin.take().unwrap();
+    let program = origin.path("program");
+    let recipe = Recipe::sound("1.1.0");
+    recipe.mint(&reference_node(), &program).await.unwrap();
+    let sound = fs::read(&program).unwrap();
+    let (url, digest) = (origin.url("program"), Digest::of(&sound).to_string());
+    let mut wrong = sound.clone();
+    *wrong.last_mut().unwrap() ^= 1;
+    for (host, bytes) in [(2, &sound), (1, &wrong)] {
+        let artifacts = cluster.hosts[host].directory.join("updater/artifacts");
+        fs::write(artifacts.join(&digest), bytes).unwrap();
+    }
+    origin.stop().await;
+    let roll = ["--yes", "roll", "1.1.0", "--url", &url, "--sha256", &digest];
+    let rolled = typed(&cluster, "n1", &[&roll[..], &HASTE[..]].concat()).await;
+    assert!(rolled.status.success(), "{rolled:?}");
+    let installed = |host: usize| fs::read(cluster.hosts[host].install_path()).unwrap();
+    assert!((0..3).all(|host| installed(host) == sound));
+}

@@ -1,0 +1,227 @@
+//! Rolls the real aegis-server from 0.2.6 to 0.3.0 and back, behind HAProxy and under writes.
+//! `cargo xtask test` builds both versions once. The tests need root for nftables.
+
+mod packaged;
+mod rehearsal_cost;
+mod rolls;
+mod sessions;
+mod traffic;
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::process::Output;
+use std::time::Duration;
+
+use aegis_updates_core::base::duration::Millis;
+use aegis_updates_testbed::cluster::Cluster;
+use aegis_updates_testbed::front::Front;
+use aegis_updates_testbed::haproxy::Haproxy;
+use aegis_updates_testbed::releases::Release;
+use aegis_updates_testbed::stage;
+use aegis_updates_testbed::stage::{HASTE, PATIENCE, typed};
+use aegis_updates_testbed::support::wait::wait_for;
+use aegis_updates_testbed::timings::Timings;
+use serde_json::json;
+
+use self::traffic::{Client, Model, Traffic, Written};
+
+const OLD: &str = "0.2.6";
+const NEW: &str = "0.3.0";
+
+const SEEDED_MODELS: [Model; 5] = [
+    Model::Keys,
+    Model::Documents,
+    Model::TimeSeries,
+    Model::Graph,
+    Model::Vault,
+];
+
+struct Scene {
+    cluster: Cluster,
+    balancer: Haproxy,
+    nodes: Vec<Client>,
+    new: (Release, String),
+    written: Written,
+}
+
+fn server(version: &str) -> Option<Release> {
+    let root = std::env::var_os("TESTED_AEGIS").filter(|_| rustix::process::geteuid().is_root());
+    let Some(root) = root.filter(|_| Haproxy::is_here()) else {
+        let why = "needs root, HAProxy and the builds that `cargo xtask test` makes";
+        assert!(
+            std::env::var("NEXTEST_PROFILE").as_deref() != Ok("ci"),
+            "{why}"
+        );
+        println!("skipped: {why}");
+        return None;
+    };
+    Some(
+        Release::of(
+            version,
+            &PathBuf::from(root).join(version).join("bin/aegis-server"),
+        )
+        .unwrap(),
+    )
+}
+
+/// Creates the table, collection and metric, and writes 20 records per node and model.
+async fn seed(nodes: &[Client], models: &[Model]) -> Written {
+    nodes[0]
+        .post(
+            "query",
+            json!({ "sql": "CREATE TABLE items (id INT, text TEXT)" }),
+        )
+        .await
+        .unwrap();
+    let mut written = Written::new();
+    for (node, first_id) in nodes.iter().zip([0, 100, 200]) {
+        node.post("documents/collections", json!({ "name": "items" }))
+            .await
+            .unwrap();
+        node.post(
+            "timeseries/metrics",
+            json!({ "name": "items", "metric_type": "gauge" }),
+        )
+        .await
+        .unwrap();
+        for (model, id) in models
+            .iter()
+            .flat_map(|model| (first_id..first_id + 20).map(|id| (*model, id)))
+        {
+            node.write(model, id).await.unwrap();
+            written.entry(model).or_default().insert(id);
+        }
+    }
+    written
+}
+
+/// SQL rows must be on every node, and every other record on some node.
+async fn assert_nothing_missing(nodes: &[Client], written: &Written, stage: &str) {
+    for (model, ids) in written.iter().filter(|(model, _)| **model != Model::Vault) {
+        let mut held = Vec::new();
+        for node in nodes {
+            held.push(node.read(*model).await);
+        }
+        let counts: Vec<_> = held.iter().map(BTreeSet::len).collect();
+        println!(
+            "{stage}: {model:?}: {} required, nodes hold {counts:?}",
+            ids.len()
+        );
+        if *model != Model::Sql {
+            held = vec![held.into_iter().flatten().collect()];
+        }
+        for held in held {
+            let missing: Vec<_> = ids.difference(&held).collect();
+            assert!(missing.is_empty(), "{stage}: {model:?} lacks {missing:?}");
+        }
+    }
+}
+
+impl Scene {
+    /// Three nodes on the old version, each with 20 records in these models.
+    async fn new(models: &[Model]) -> Option<Self> {
+        let (old, new) = (server(OLD)?, server(NEW)?);
+        let cluster = Cluster::form_with(stage::tools(Timings::DEMO), &old)
+            .await
+            .unwrap();
+        stage::observe(&cluster).await;
+        let nodes = cluster.databases().into_values();
+        let nodes: Vec<_> = nodes
+            .map(|address| Client {
+                address,
+                token: None,
+                sessions: None,
+            })
+            .collect();
+        let balancer = Haproxy::start(&cluster, Millis(200)).unwrap();
+        wait_for(PATIENCE, "all are in rotation", async || {
+            (balancer.in_rotation().len() == 3).then_some(())
+        })
+        .await;
+        let written = seed(&nodes, models).await;
+        let new = cluster.serve(&new).await.unwrap();
+        Some(Self {
+            cluster,
+            balancer,
+            nodes,
+            new,
+            written,
+        })
+    }
+
+    fn traffic(&self, models: &[Model], first_id: u64) -> Traffic {
+        let address = self.balancer.address().to_string();
+        Traffic::start(
+            Client {
+                address,
+                token: None,
+                sessions: None,
+            },
+            models,
+            first_id,
+        )
+    }
+
+    fn roll_arguments(&self) -> Vec<&str> {
+        let (release, url) = &self.new;
+        [
+            &[
+                "--yes",
+                "roll",
+                NEW,
+                "--url",
+                url,
+                "--sha256",
+                &release.sha256,
+            ],
+            &HASTE[..],
+        ]
+        .concat()
+    }
+
+    async fn roll(&self, flags: &[&str]) -> Output {
+        typed(
+            &self.cluster,
+            "n1",
+            &[&self.roll_arguments(), flags].concat(),
+        )
+        .await
+    }
+
+    async fn roll_back(&self, flags: &[&str]) -> Output {
+        typed(
+            &self.cluster,
+            "n1",
+            &[&["--yes", "rollback"], flags].concat(),
+        )
+        .await
+    }
+
+    async fn assert_nothing_missing(&self, stage: &str) {
+        assert_nothing_missing(&self.nodes, &self.written, stage).await;
+    }
+
+    /// Kills and restarts the daemon of the first host on which `file` exists.
+    async fn kill_daemon_at(&mut self, file: &str) {
+        let has_file = |directory: &Path| directory.join(file).exists();
+        let waiting = async {
+            loop {
+                if let Some(host) = self
+                    .cluster
+                    .hosts
+                    .iter()
+                    .find(|host| has_file(&host.directory))
+                {
+                    return host.name.clone();
+                }
+                tokio::time::sleep(Duration::from_millis(2)).await;
+            }
+        };
+        let name = tokio::time::timeout(PATIENCE, waiting).await.expect(file);
+        self.cluster.host_mut(&name).unwrap().kill().await.unwrap();
+        println!("killed the daemon of {name} at {file}");
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        self.cluster.start_daemon(&name).unwrap();
+        self.cluster.answers(&name).await.unwrap();
+    }
+}

@@ -1,0 +1,143 @@
+//! The same roll and rollback from the Debian package, on three hosts with a systemd each.
+//! `cargo xtask hosts systemd|pm2 --data` runs it. With `STOP_SECONDS=2` in the environment, the
+//! process manager would kill a stopping database, so the daemon cannot ask it for a stop.
+
+use std::path::Path;
+use std::process::{Output, Stdio};
+use std::time::Duration;
+
+use aegis_updates_testbed::releases::Release;
+use aegis_updates_testbed::stage::PATIENCE;
+use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::process::{Child, Command};
+
+use super::traffic::{Client, Model, STORED_MODELS, Traffic};
+use super::{NEW, OLD, SEEDED_MODELS, assert_nothing_missing, seed, server};
+use crate::data_loss::{FAILED, NEEDS_OPERATOR, assert_output};
+
+const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/lab");
+
+/// Runs a shell command on a host.
+async fn on(lab: &Path, host: usize, command: &str) -> Output {
+    let mut bash = Command::new("bash");
+    bash.args([
+        "-c",
+        r#". ./lab.sh; on "$0" sh -c "$1""#,
+        &host.to_string(),
+        command,
+    ]);
+    bash.env("LAB", lab)
+        .current_dir(SCRIPTS)
+        .output()
+        .await
+        .unwrap()
+}
+
+/// Kills the daemon of the first host on which `file` exists. Its process manager restarts it.
+async fn kill_daemon_at(lab: &Path, file: &str) {
+    let has_file = |host: &usize| lab.join(format!("{host}/upper/{file}")).exists();
+    let waiting = async {
+        loop {
+            if let Some(host) = (1..=3).find(has_file) {
+                return host;
+            }
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+    };
+    let host = tokio::time::timeout(PATIENCE * 2, waiting)
+        .await
+        .expect(file);
+    assert!(
+        on(lab, host, "pkill -KILL -f '^/usr/bin/aegis-updates serve'")
+            .await
+            .status
+            .success()
+    );
+    println!("killed the daemon of db{host} at {file}");
+}
+
+/// Installs the package beside three running databases, and returns the script that owns the hosts.
+async fn start_hosts(lab: &Path, releases: [&Release; 2]) -> Child {
+    let variable = |name| std::env::var(name).expect(name);
+    let mut setup = Command::new("bash");
+    setup
+        .arg(format!("{SCRIPTS}/kept.sh"))
+        .args([variable("MANAGER"), variable("PACKAGE")]);
+    setup.args(releases.map(|release| format!("{}={}", release.version, release.path.display())));
+    setup
+        .env("LAB", lab)
+        .env("ADOPT_ONLY", "1")
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped());
+    let mut setup = setup.spawn().unwrap();
+    let mut lines = BufReader::new(setup.stdout.take().unwrap()).lines();
+    while lines.next_line().await.unwrap().expect("the setup failed") != "ready" {}
+
+    setup
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the package and three hosts: cargo xtask hosts systemd --data"]
+async fn roll_and_rollback() {
+    let (old, new) = (server(OLD).unwrap(), server(NEW).unwrap());
+    let directory = tempfile::tempdir().unwrap();
+    let lab = &directory.path().join("lab");
+    let mut setup = start_hosts(lab, [&old, &new]).await;
+
+    let client = |address: String| Client {
+        address,
+        token: None,
+        sessions: None,
+    };
+    let nodes = [1, 2, 3].map(|host| client(format!("10.91.0.{host}:9090")));
+    let traffic = |first_id| {
+        Traffic::start(
+            client("10.91.0.254:8080".to_owned()),
+            &STORED_MODELS,
+            first_id,
+        )
+    };
+    let mut written = seed(&nodes, &SEEDED_MODELS).await;
+    let documents_before_roll = written[&Model::Documents].clone();
+    let roll = format!(
+        "aegis-updates --yes roll {NEW} --soak 2s --url http://10.91.0.254:8000/{NEW} --sha256 {}",
+        new.sha256
+    );
+
+    let running = traffic(1000);
+    assert_output(
+        &on(lab, 1, &roll).await,
+        FAILED,
+        &["add --accept-loss vault"],
+    );
+    assert_output(
+        &on(lab, 1, &format!("{roll} --accept-loss vault --detach")).await,
+        0,
+        &[],
+    );
+    kill_daemon_at(lab, "var/lib/aegis/.aegis-updates-copies/scratch").await;
+    if std::env::var_os("STOP_SECONDS").is_none() {
+        kill_daemon_at(lab, "opt/aegis/aegis-server.locked-by-aegis-updates").await;
+    }
+    kill_daemon_at(lab, "var/lib/aegis-updates/data-checks/writes/release").await;
+    let rolled = on(lab, 1, "sleep 5; aegis-updates watch p-2").await;
+    running.finish(&mut written).await;
+    assert_output(&rolled, 0, &["stored and replayed"]);
+    assert_nothing_missing(&nodes, &written, "after the roll").await;
+
+    let running = traffic(2000);
+    let refused = on(lab, 1, "aegis-updates --yes rollback").await;
+    assert_output(&refused, NEEDS_OPERATOR, &["add --accept-loss documents"]);
+    let rolled_back = on(
+        lab,
+        1,
+        "aegis-updates --yes rollback --accept-loss documents",
+    )
+    .await;
+    running.finish(&mut written).await;
+    assert_output(&rolled_back, 0, &["restored documents"]);
+    written.insert(Model::Documents, documents_before_roll);
+    assert_nothing_missing(&nodes, &written, "after the rollback").await;
+    // The script removes the hosts when its input closes.
+    assert!(setup.wait().await.unwrap().success());
+}

@@ -1,0 +1,159 @@
+//! Benchmark: the time, disk space and daemon memory of a rehearsal. `cargo xtask measure rehearsal`.
+
+use std::fs::{self, File};
+use std::io::{BufWriter, Write};
+use std::path::Path;
+use std::process::Stdio;
+use std::time::Duration;
+
+use aegis_updates_testbed::cluster::host::Host;
+use aegis_updates_testbed::ports::Port;
+use aegis_updates_testbed::stage;
+use aegis_updates_testbed::stage::typed;
+use aegis_updates_testbed::support::http::request;
+use rustix::process::Signal;
+use serde_json::json;
+use tokio::process::Command;
+use tokio::time::Instant;
+
+use super::{NEW, OLD, Scene, server};
+use crate::data_loss::assert_output;
+
+const PATIENT: [&str; 4] = ["--nodes", "n1", "--verify-deadline", "10m"];
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a benchmark: cargo xtask measure rehearsal"]
+async fn measure() {
+    let scene = Scene::new(&[]).await.unwrap();
+    let host = &scene.cluster.hosts[0];
+    println!("| Data | Rehearsal | Reference | Ratio | Peak extra disk | Daemon peak memory |");
+    for megabytes in [100, 1000] {
+        let source = scene.cluster.directory().join("generated");
+        generate(&source, megabytes);
+        let reference = reference_time(&source, &scene.cluster.directory().join("reference")).await;
+        load_into(&scene, host, &source).await;
+
+        let (release, url) = &scene.new;
+        let preview = [
+            "plan",
+            "preview",
+            "--rehearse",
+            NEW,
+            "--url",
+            url,
+            "--sha256",
+            &release.sha256,
+        ];
+        let arguments = [&preview[..], &PATIENT].concat();
+        let copies = host.database_dir().join(".aegis-updates-copies");
+        let (started, mut peak_bytes) = (Instant::now(), 0);
+        let mut running = std::pin::pin!(typed(&scene.cluster, "n1", &arguments));
+        let output = loop {
+            tokio::select! {
+                output = &mut running => break output,
+                () = tokio::time::sleep(Duration::from_millis(50)) => peak_bytes = peak_bytes.max(size(&copies)),
+            }
+        };
+        let (took, reference) = (started.elapsed().as_secs_f64(), reference.as_secs_f64());
+        assert_output(&output, 0, &["the rehearsal has finished"]);
+        let status =
+            fs::read_to_string(format!("/proc/{}/status", host.daemon_pid().unwrap())).unwrap();
+        let memory = status
+            .lines()
+            .find_map(|line| line.strip_prefix("VmHWM:"))
+            .unwrap()
+            .trim();
+        let (ratio, peak) = (took / reference, peak_bytes / 1_000_000);
+        println!(
+            "| {megabytes} MB | {took:.1} s | {reference:.1} s | {ratio:.2} | {peak} MB | {memory} |"
+        );
+    }
+}
+
+/// Writes a key-value file with 10 kB values.
+fn generate(directory: &Path, megabytes: usize) {
+    fs::create_dir_all(directory).unwrap();
+    let mut file = BufWriter::new(File::create(directory.join("kv_store.json")).unwrap());
+    let (value, time) = ("x".repeat(10_000), "2026-01-01T00:00:00Z");
+    for key in 0..megabytes * 100 {
+        let entry = json!({ "key": key.to_string(), "value": value, "ttl": null, "created_at": time, "updated_at": time });
+        write!(file, "{}{entry}", if key == 0 { '[' } else { ',' }).unwrap();
+    }
+    write!(file, "]").unwrap();
+    file.into_inner().unwrap().sync_all().unwrap();
+}
+
+/// Aegis saves its memory over its files at SIGTERM, so the process is killed instead.
+async fn load_into(scene: &Scene, host: &Host, source: &Path) {
+    let port = host.ports.database.number;
+    let install = host.install_path().into();
+    let pid = aegis_updates_host::process::proc::serving(&install, port).unwrap();
+    stage::signal(pid, Signal::STOP);
+    fs::rename(
+        source.join("kv_store.json"),
+        host.database_dir().join("kv_store.json"),
+    )
+    .unwrap();
+    stage::kill(pid);
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    await_healthy(&host.ports.database.address()).await;
+    let totals = scene.nodes[0]
+        .send(reqwest::Method::GET, "admin/database?local=true", None)
+        .await;
+    assert!(totals.unwrap()["total_keys"].as_u64().unwrap() >= 10_000);
+    stage::observe(&scene.cluster).await;
+}
+
+/// One copy, then a start and a stop of each version.
+async fn reference_time(source: &Path, copy: &Path) -> Duration {
+    let (port, started) = (Port::lease().unwrap(), Instant::now());
+    assert!(
+        Command::new("cp")
+            .arg("-a")
+            .arg(source)
+            .arg(copy)
+            .status()
+            .await
+            .unwrap()
+            .success()
+    );
+    for version in [NEW, OLD] {
+        let mut command = Command::new(server(version).unwrap().path);
+        command
+            .args(["--port", &port.number.to_string(), "--data-dir"])
+            .arg(copy);
+        let mut child = command
+            .stdout(Stdio::null())
+            .kill_on_drop(true)
+            .spawn()
+            .unwrap();
+        await_healthy(&port.address()).await;
+        stage::signal(child.id().unwrap(), Signal::TERM);
+        child.wait().await.unwrap();
+    }
+    let took = started.elapsed();
+    fs::remove_dir_all(copy).unwrap();
+    took
+}
+
+async fn await_healthy(address: &str) {
+    let is_healthy = async || {
+        request("GET", address, "/health", None)
+            .await
+            .ok()
+            .map(drop)
+    };
+    aegis_updates_testbed::support::wait::wait_for(
+        Duration::from_secs(600),
+        "the database is healthy",
+        is_healthy,
+    )
+    .await;
+}
+
+fn size(path: &Path) -> u64 {
+    match fs::read_dir(path) {
+        Ok(entries) => entries.flatten().map(|entry| size(&entry.path())).sum(),
+        Err(_) => fs::metadata(path).map_or(0, |file| file.len()),
+    }
+}

@@ -1,0 +1,95 @@
+//! What the operator of a round orders: a release at its origin, a plan that is begun, and the rollback.
+
+use std::fs;
+
+use aegis_updates_core::base::ids::PlanId;
+use aegis_updates_core::plans::strategy::OnNodeFailure;
+use aegis_updates_testbed::acts;
+use aegis_updates_testbed::releases::{Recipe, Release};
+use aegis_updates_testbed::stage::PATIENCE;
+use aegis_updates_testbed::support::wait::wait_for;
+use aegis_updates_testbed::tape::Plan;
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use super::approved;
+use super::ground::Ground;
+use super::script::{Kind, Script};
+
+pub fn described(plan: PlanId, release: &Release, script: &Script) -> Plan {
+    Plan {
+        id: plan.to_string(),
+        sha256: release.sha256.clone(),
+        version: release.version.clone(),
+        sound: script.release.is_sound(),
+        harms_clients: script.release.harms_clients(),
+    }
+}
+
+pub async fn publish(ground: &Ground, script: &Script) -> (Release, Value) {
+    // Only grows, so that no round is a downgrade of one before.
+    let count = ground.cluster.api.get("/plans?limit=1", PATIENCE).await;
+    let last = count.unwrap()["plans"][0]["id"].as_str().map(str::to_owned);
+    let number = last.map_or(0, |id| id.parse::<PlanId>().unwrap().0);
+    let version = format!("1.{}.{}", number + 1, script.seed);
+    let recipe = match script.release.fault() {
+        Some(fault) => Recipe::faulty(&version, fault),
+        None => Recipe::sound(&version),
+    };
+    let name = format!("database-{version}");
+    let (release, url) = ground.cluster.publish(&recipe, &name).await.unwrap();
+    let path = ground.cluster.origin.as_ref().unwrap().path(&name);
+    match script.release {
+        Kind::OriginMissing => fs::remove_file(&path).unwrap(),
+        Kind::OriginShort => {
+            let bytes = fs::read(&path).unwrap();
+            fs::write(&path, &bytes[..bytes.len() / 2]).unwrap();
+        }
+        Kind::OriginOther => {
+            let mut bytes = fs::read(&path).unwrap();
+            *bytes.last_mut().unwrap() ^= 1;
+            fs::write(&path, bytes).unwrap();
+        }
+        _ => {}
+    }
+    let mut body = acts::body(&ground.cluster, &release, &url, OnNodeFailure::RollbackAll);
+    let deadlines = &mut body["strategy"]["deadlines"];
+    deadlines["staging_retries"] = json!(1);
+    deadlines["stop"] = match script.release {
+        Kind::IgnoreTerm => json!("3s"),
+        _ => json!("20s"),
+    };
+    if !script.release.is_sound() {
+        // What never becomes healthy need not be waited for as long as what may.
+        deadlines["start"] = json!("6s");
+        deadlines["verify"] = json!("6s");
+    }
+    body["strategy"]["rollback_notice"] = json!("1s");
+    body["irreversible"] = json!(script.irreversible);
+    (release, body)
+}
+
+pub async fn execute(ground: &Ground, script: &Script, release: &Release, body: &Value) -> PlanId {
+    let key = format!("round-{}-{}", script.seed, body["version"]);
+    match script.maintained {
+        true => approved::begin(&ground.cluster, release, body, &key).await,
+        false => ground.api().begin_plan(body, &key).await.unwrap(),
+    }
+}
+
+/// The plan that leads back, or why there is none. A refusal that may pass is given its time.
+pub async fn take_back(ground: &Ground, script: &Script, plan: PlanId) -> Result<PlanId, String> {
+    let (mut tries, end) = (0, Instant::now() + PATIENCE);
+    wait_for(2 * PATIENCE, "the rollback is answered", async || {
+        tries += 1;
+        let key = format!("round-{}-{plan}-back-{tries}", script.seed);
+        match ground.api().begin_rollback(plan, &key).await {
+            Ok(back) => Some(Ok(back)),
+            Err(why) if why.0.ends_with("(past_no_return)") => {
+                Some(Err("past_no_return".to_owned()))
+            }
+            Err(why) => (Instant::now() >= end).then_some(Err(why.0)),
+        }
+    })
+    .await
+}

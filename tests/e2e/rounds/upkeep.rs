@@ -1,0 +1,156 @@
+//! What goes on beside a maintained round's plan and its trouble: snapshots under writes, and a cached value that is
+//! invalidated again and again. Nothing is judged here; what was answered goes into the record.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use aegis_updates_api::snapshots::{SnapshotStatus, Snapshots};
+use aegis_updates_core::base::ids::PlanId;
+use aegis_updates_testbed::api::{self, Api};
+use aegis_updates_testbed::clock::Clock;
+use aegis_updates_testbed::cluster::Cluster;
+use aegis_updates_testbed::secrets::Secrets;
+use aegis_updates_testbed::stage::PATIENCE;
+use aegis_updates_testbed::tape::Line;
+use futures_util::future::join_all;
+use serde_json::{Value, json};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use crate::snapshots::write;
+
+/// Slow enough to leave the administrator's share of requests to those who watch the round.
+const LAP: Duration = Duration::from_millis(1_000);
+
+pub struct Upkeep {
+    stop: DropGuard,
+    snapshots: JoinHandle<Vec<Line>>,
+    cache: JoinHandle<Vec<Line>>,
+}
+
+impl Upkeep {
+    pub fn start(cluster: &Cluster, plan: PlanId) -> Self {
+        let (api, stop) = (&cluster.api, CancellationToken::new());
+        Self {
+            snapshots: tokio::spawn(snapshots(api.clone(), plan, stop.clone())),
+            cache: tokio::spawn(cache(api.clone(), plan, cluster.tools.clock, stop.clone())),
+            stop: stop.drop_guard(),
+        }
+    }
+
+    /// What was answered, and what a search for the cluster's secrets finds after all that.
+    pub async fn finish(self, cluster: &Cluster) -> Vec<Line> {
+        drop(self.stop);
+        let mut lines = self.snapshots.await.unwrap();
+        lines.extend(self.cache.await.unwrap());
+        super::approved::end(cluster).await;
+        lines.extend(Secrets::of(cluster).search(cluster).await.unwrap());
+        lines
+    }
+}
+
+/// For the table of what the rounds met.
+pub fn counted(line: &Line) -> Option<&'static str> {
+    match line {
+        Line::Fence { .. } => Some("fences"),
+        Line::Write { status: 423, .. } => Some("fenced_writes"),
+        Line::Floor { .. } => Some("invalidations"),
+        Line::Served { .. } => Some("cached_values"),
+        Line::Searched { .. } => Some("searches_for_secrets"),
+        _ => None,
+    }
+}
+
+/// The body of a success; a member that is in trouble gives none.
+async fn ask(
+    api: &Api,
+    member: &str,
+    method: &str,
+    path: &str,
+    body: Option<Value>,
+) -> Option<Value> {
+    let answer = api
+        .at(member, method, path, body.as_ref(), None)
+        .await
+        .ok()?;
+    answer.status.is_success().then_some(answer.body)
+}
+
+/// One snapshot after the other, each proposed at the next member. Leaves none open, unless a fence stays up.
+async fn snapshots(api: Api, plan: PlanId, stop: CancellationToken) -> Vec<Line> {
+    let (mut lines, mut fences, mut end) = (Vec::new(), BTreeMap::new(), None);
+    for (lap, member) in api.members.iter().cycle().enumerate() {
+        let listed = ask(&api, member, "GET", "/snapshots", None).await;
+        let listed = listed.map(|listed| api::read::<Snapshots>(listed).unwrap());
+        let is_idle = listed.as_ref().is_some_and(|listed| listed.pending == 0);
+        for one in listed.into_iter().flat_map(|listed| listed.snapshots) {
+            fences.extend(one.index.map(|index| (one.id, index)));
+            if stop.is_cancelled() && one.status == SnapshotStatus::Waiting {
+                ask(
+                    &api,
+                    member,
+                    "DELETE",
+                    &format!("/snapshots/{}", one.id),
+                    None,
+                )
+                .await;
+            }
+        }
+        if !stop.is_cancelled() {
+            let proposes = async {
+                if is_idle {
+                    ask(&api, member, "POST", "/snapshots", Some(json!({}))).await;
+                }
+            };
+            let each = api.members.iter().enumerate();
+            let writes = each.map(|(host, at)| write(&api, at, format!("w-{plan}-{lap}-{host}")));
+            let ((), written) = tokio::join!(proposes, join_all(writes));
+            lines.extend(written.into_iter().flatten());
+        } else if is_idle || end.get_or_insert_with(Instant::now).elapsed() > PATIENCE {
+            break;
+        }
+        stop.run_until_cancelled(sleep(LAP)).await;
+        sleep(LAP / 10).await;
+    }
+    let fences = fences.into_iter();
+    lines.extend(fences.map(|(snapshot, index)| Line::Fence { snapshot, index }));
+    lines
+}
+
+/// Every member is given a value, one of them is told that it was changed, and all are asked before and after.
+async fn cache(api: Api, plan: PlanId, clock: Clock, stop: CancellationToken) -> Vec<Line> {
+    let (key, mut lines) = (format!("row-{plan}"), Vec::new());
+    let path = format!("/cache/{key}");
+    let served = async |member: &String| {
+        let asked_us = clock.now_us();
+        let cached = ask(&api, member, "GET", &path, None).await?;
+        let (member, key, epoch) = (member.clone(), key.clone(), cached["epoch"].as_u64()?);
+        Some(Line::Served {
+            asked_us,
+            member,
+            key,
+            epoch,
+        })
+    };
+    for (epoch, member) in (2..).zip(api.members.iter().cycle()) {
+        let value = json!({ "value": "b2xk", "epoch": epoch - 1 });
+        let each = api.members.iter();
+        join_all(each.map(|at| ask(&api, at, "PUT", &path, Some(value.clone())))).await;
+        lines.extend(served(member).await);
+        let changed = Some(json!({ "keys": [key], "epoch": epoch }));
+        if ask(&api, member, "POST", "/cache/invalidations", changed)
+            .await
+            .is_some()
+        {
+            let (at_us, key) = (clock.now_us(), key.clone());
+            lines.push(Line::Floor { at_us, key, epoch });
+        }
+        let after = join_all(api.members.iter().map(&served)).await;
+        lines.extend(after.into_iter().flatten());
+        if stop.run_until_cancelled(sleep(LAP)).await.is_none() {
+            break;
+        }
+    }
+    lines
+}

@@ -1,0 +1,96 @@
+//! Members that hold other records than the rest: one is named, and with two the fence stays up for as long as it may.
+
+use std::time::Duration;
+
+use aegis_updates_api::snapshots::SnapshotStatus;
+use aegis_updates_core::base::limits::FENCE_MAX;
+use aegis_updates_testbed::api::Api;
+use aegis_updates_testbed::cluster::Cluster;
+use aegis_updates_testbed::stage;
+use aegis_updates_testbed::stage::{PATIENCE, told, typed};
+use aegis_updates_testbed::support::wait::wait_until;
+use aegis_updates_testbed::tape::Line;
+use futures_util::future::join_all;
+use rocksdb::{DB, Options};
+use tokio::time::sleep;
+
+use super::{clients, ended, fence, judged, propose, write};
+
+/// At each member: so many times so many at once, which is just what one token may send in a burst.
+const BATCHES: usize = 10;
+const AT_ONCE: usize = 10;
+/// Between two writes that wait for the fence to come down.
+const LAP: Duration = Duration::from_millis(50);
+
+/// As from bad memory, before the row was written: no checksum of the store can tell.
+async fn flip(cluster: &mut Cluster, name: &str, bit: u8) {
+    told(cluster, name, &["scope", "show", "shop"]).await;
+    let host = cluster.host_mut(name).unwrap();
+    host.stop().await.unwrap();
+    {
+        let (path, options) = (host.directory.join("updater/raft/db"), Options::default());
+        let store = DB::open_cf(&options, &path, DB::list_cf(&options, &path).unwrap()).unwrap();
+        let state = store.cf_handle("state").unwrap();
+        let mut row = store.get_cf(&state, "scope/shop").unwrap().unwrap();
+        let at = row.windows(2).position(|name| name == b"n2").unwrap();
+        row[at + 1] ^= bit;
+        store.put_cf(&state, "scope/shop", row).unwrap();
+    }
+    cluster.start_daemon(name).unwrap();
+    cluster.answers(name).await.unwrap();
+    told(cluster, name, &["scope", "show", "shop"]).await;
+}
+
+/// A hundred writes that are all refused, then more until one is acknowledged.
+async fn writes_through_the_fence(api: &Api, host: usize) -> Vec<Line> {
+    let nth = |number| write(api, &api.members[0], format!("w-{host}-{number}"));
+    let mut lines = Vec::new();
+    for batch in 0..BATCHES {
+        let at_once = (0..AT_ONCE).map(|number| nth(batch * AT_ONCE + number));
+        lines.extend(join_all(at_once).await.into_iter().flatten());
+    }
+    let is = |line: &Line, wanted| matches!(line, Line::Write { status, .. } if *status == wanted);
+    let fenced = lines.iter().filter(|line| is(line, 423)).count();
+    assert_eq!(fenced, BATCHES * AT_ONCE, "{lines:?}");
+    let mut number = lines.len();
+    wait_until(PATIENCE, "a write is acknowledged", async || {
+        sleep(LAP).await;
+        number += 1;
+        lines.extend(nth(number).await);
+        lines.iter().any(|line| is(line, 201))
+    })
+    .await;
+    let fenced = lines.iter().filter(|line| is(line, 423)).count();
+    println!("n{}: {fenced} writes were answered 423", host + 1);
+    lines
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_flipped_bit_is_reported_and_a_fence_refuses_every_write_until_its_bound() {
+    let mut cluster = stage::cluster().await;
+    let writers = clients(&cluster, "writer").await;
+    told(&cluster, "n3", &["scope", "set", "shop", "--nodes", "n2"]).await;
+    flip(&mut cluster, "n3", 0b001).await;
+    let first = propose(&cluster.api, "first").await;
+    let first = ended(&cluster.api, first.id).await;
+    assert_eq!(first.status, SnapshotStatus::Committed);
+    wait_until(PATIENCE, "status names it", async || {
+        let said = String::from_utf8(typed(&cluster, "n1", &["status"]).await.stdout).unwrap();
+        let first = said.lines().next().unwrap_or_default();
+        ["ATTENTION", "n3", "has diverged"]
+            .iter()
+            .all(|word| first.contains(word))
+    })
+    .await;
+
+    // No two agree now, so nothing but time ends the next one, while every member answers.
+    flip(&mut cluster, "n2", 0b100).await;
+    let second = propose(&cluster.api, "second").await;
+    let each = writers.iter().zip(0..);
+    let each = each.map(|(api, host)| writes_through_the_fence(api, host));
+    let mut lines = join_all(each).await.concat();
+    lines.extend([fence(&first), fence(&second)]);
+    let second = ended(&cluster.api, second.id).await;
+    assert_eq!(second.status, SnapshotStatus::Aborted);
+    assert!(judged(&cluster, lines).await >= FENCE_MAX.0);
+}

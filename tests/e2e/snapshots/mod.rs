@@ -1,0 +1,90 @@
+//! Snapshots on real daemons under writers, judged by the rule for the writer fence.
+
+mod diverged;
+mod struck;
+
+use aegis_updates_api::snapshots::{ShownSnapshot, Snapshot, Snapshots};
+use aegis_updates_core::base::ids::SnapshotId;
+use aegis_updates_core::base::limits::FENCE_MAX;
+use aegis_updates_testbed::api::{self, Api};
+use aegis_updates_testbed::cluster::Cluster;
+use aegis_updates_testbed::journal::Journal;
+use aegis_updates_testbed::rules::i19;
+use aegis_updates_testbed::stage::PATIENCE;
+use aegis_updates_testbed::support::wait::wait_for;
+use aegis_updates_testbed::tape::{Line, Tape};
+use serde_json::json;
+
+/// An administrator who asks only this member, with a share of requests of her own.
+async fn client_of(cluster: &Cluster, host: usize, name: &str) -> Api {
+    let id = format!("{name}-{host}");
+    let body = json!({ "role": "admin", "id": id });
+    let made = cluster.api.post("/tokens", &body, &id, PATIENCE).await;
+    Api {
+        token: made.unwrap()["secret"].as_str().unwrap().to_owned(),
+        members: vec![cluster.api.members[host].clone()],
+    }
+}
+
+async fn clients(cluster: &Cluster, name: &str) -> [Api; 3] {
+    let of = |host| client_of(cluster, host, name);
+    [of(0).await, of(1).await, of(2).await]
+}
+
+/// One write of the kind that a fence refuses; `None`: there was no answer.
+pub async fn write(api: &Api, member: &str, token: String) -> Option<Line> {
+    let body = json!({ "role": "viewer", "id": token });
+    let answer = api.at(member, "POST", "/tokens", Some(&body), None).await;
+    let answer = answer.ok()?;
+    let status = answer.status.as_u16();
+    assert_eq!(status == 423, answer.body["code"] == "writer_fenced");
+    Some(Line::Write { token, status })
+}
+
+async fn propose(api: &Api, key: &str) -> Snapshot {
+    let answer = api.post("/snapshots", &json!({}), key, PATIENCE).await;
+    let proposed: ShownSnapshot = api::read(answer.unwrap()).unwrap();
+    proposed.snapshot
+}
+
+async fn ended(api: &Api, id: SnapshotId) -> Snapshot {
+    wait_for(PATIENCE, "the snapshot has ended", async || {
+        let all: Snapshots = api::read(api.get("/snapshots", PATIENCE).await.ok()?).unwrap();
+        let mut all = all.snapshots.into_iter();
+        all.find(|one| one.id == id && !one.status.is_open())
+    })
+    .await
+}
+
+fn fence(of: &Snapshot) -> Line {
+    Line::Fence {
+        snapshot: of.id,
+        index: of.index.unwrap(),
+    }
+}
+
+/// Sets what was seen against the journal; for how many milliseconds the longest fence was up.
+async fn judged(cluster: &Cluster, lines: Vec<Line>) -> u64 {
+    let mut journal = Journal::new(cluster.api.clone());
+    journal.read_on().await.unwrap();
+    let mut tape = Tape {
+        lines,
+        ..Tape::default()
+    };
+    tape.add_facts(&journal.records);
+    assert_eq!(i19::check(&tape), Vec::<String>::new());
+    let answered = |wanted| {
+        tape.writes()
+            .filter(|(_, status)| *status == wanted)
+            .count()
+    };
+    let longest = i19::longest_ms(&tape);
+    println!(
+        "{} writes were acknowledged and {} fenced; the longest fence was up for {longest} ms of the \
+         cluster's time, and one is due to come down after {FENCE_MAX}",
+        answered(201),
+        answered(423),
+    );
+    assert!(answered(201) > 0 && answered(423) > 0);
+    longest
+}

@@ -1,0 +1,191 @@
+//! The leader, or the follower at which a snapshot was proposed, is killed or frozen at each step of it. The links are slow
+//! until then, so that each step lasts long enough to be seen.
+
+use std::time::Duration;
+
+use aegis_updates_api::snapshots::{Snapshot, SnapshotStatus, Snapshots};
+use aegis_updates_core::base::duration::Millis;
+use aegis_updates_core::base::ids::SnapshotId;
+use aegis_updates_testbed::api::{self, Api};
+use aegis_updates_testbed::stage;
+use aegis_updates_testbed::stage::PATIENCE;
+use aegis_updates_testbed::support::wait::{wait_for, wait_until};
+use aegis_updates_testbed::tape::Line;
+use aegis_updates_testbed::timings::Timings;
+use futures_util::future::join_all;
+use serde_json::json;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+use super::{clients, ended, fence, judged, write};
+use crate::quorum_loss::{Fate, bring_back, take_away};
+use crate::rolls::NAMES;
+use crate::rounds::ground::Ground;
+use crate::rounds::strike::leader;
+
+/// Each way. An answer must still come well within a heartbeat.
+const DELAY: Duration = Duration::from_millis(25);
+const HEARTBEAT: Millis = Millis(250);
+/// Between two writes at one member.
+const LAP: Duration = Duration::from_millis(60);
+/// A step may pass between two looks; then another snapshot is taken.
+const TRIES_MAX: usize = 20;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Step {
+    /// It is in the log, and waits for the databases' backups.
+    Proposed,
+    /// The fence is up, and no member has said what it found.
+    Fenced,
+    /// One has, which is no majority.
+    Approved,
+    Committed,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Victim {
+    Leader,
+    Proposer,
+}
+
+impl Step {
+    fn of(snapshot: &Snapshot) -> Self {
+        match snapshot.status {
+            SnapshotStatus::Waiting => Self::Proposed,
+            SnapshotStatus::Fenced if snapshot.members.is_empty() => Self::Fenced,
+            SnapshotStatus::Fenced => Self::Approved,
+            SnapshotStatus::Committed => Self::Committed,
+            SnapshotStatus::Aborted => panic!("{snapshot:?}"),
+        }
+    }
+}
+
+/// The newest snapshot as this member itself has applied it.
+async fn newest_at(api: &Api) -> Option<Snapshot> {
+    let path = "/snapshots?consistency=local";
+    let answer = api.at(&api.members[0], "GET", path, None, None).await;
+    let all: Snapshots = api::read(answer.ok()?.body).ok()?;
+    all.snapshots.into_iter().next()
+}
+
+struct Scene {
+    ground: Ground,
+    /// One for each member.
+    lookers: [Api; 3],
+    fences: Vec<Line>,
+}
+
+impl Scene {
+    /// Takes one snapshot, and strikes as soon as the victim shows `step`. `false`: it never did.
+    async fn play(&mut self, victim: Victim, fate: Fate, step: Step) -> bool {
+        let leads = leader(&self.ground).await;
+        let leads = NAMES.iter().position(|name| *name == leads).unwrap();
+        let (proposer, third) = ((leads + 1) % 3, (leads + 2) % 3);
+        let struck = match victim {
+            Victim::Leader => leads,
+            Victim::Proposer => proposer,
+        };
+        let id = SnapshotId(self.fences.len() as u64 + 1);
+        let mut api = self.ground.api().clone();
+        api.members = [proposer, third]
+            .map(|host| api.members[host].clone())
+            .into();
+        self.ground.links.delay(DELAY);
+        // A client that loses its member asks the next one, under the same key.
+        let asking = tokio::spawn(async move {
+            let body = json!({ "databases": step == Step::Proposed });
+            api.post("/snapshots", &body, &id.to_string(), PATIENCE)
+                .await
+        });
+        let seen = wait_for(PATIENCE, "the step is reached", async || {
+            let newest = newest_at(&self.lookers[struck]).await;
+            let seen = Step::of(&newest.filter(|newest| newest.id == id)?);
+            [step, Step::Committed].contains(&seen).then_some(seen)
+        })
+        .await;
+        let is_hit = seen == step;
+        let names = Vec::from_iter(is_hit.then(|| NAMES[struck].to_owned()));
+        take_away(&mut self.ground.cluster, &names, fate).await;
+        self.ground.links.heal();
+        self.goes_on_without(third, step).await;
+        bring_back(&mut self.ground.cluster, &names, fate).await;
+        self.ground.know();
+        let answer = asking.await.unwrap().unwrap();
+        assert_eq!(answer["snapshot"]["id"], json!(id));
+        let taken = ended(&self.lookers[struck], id).await;
+        assert_eq!(
+            (taken.status, taken.differ.len()),
+            (SnapshotStatus::Committed, 0)
+        );
+        self.fences.push(fence(&taken));
+        is_hit
+    }
+
+    /// While the victim is away, a member that is not takes writes again. Only the victim's backup is waited for.
+    async fn goes_on_without(&self, third: usize, step: Step) {
+        let api = &self.lookers[third];
+        let id = SnapshotId(self.fences.len() as u64 + 1);
+        if step != Step::Proposed {
+            assert_eq!(ended(api, id).await.status, SnapshotStatus::Committed);
+        }
+        let mut tries = 0;
+        wait_until(PATIENCE, "a write is acknowledged", async || {
+            tries += 1;
+            let written = write(api, &api.members[0], format!("after-{id}-{tries}")).await;
+            matches!(written, Some(Line::Write { status: 201, .. }))
+        })
+        .await;
+    }
+}
+
+async fn writes(api: Api, host: usize, over: CancellationToken) -> Vec<Line> {
+    let (mut lines, mut number) = (Vec::new(), 0);
+    while !over.is_cancelled() {
+        number += 1;
+        lines.extend(write(&api, &api.members[0], format!("w-{host}-{number}")).await);
+        sleep(LAP).await;
+    }
+    lines
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn whoever_is_killed_or_frozen_at_whatever_step_leaves_no_fence() {
+    let timings = Timings {
+        heartbeat: HEARTBEAT,
+        ..Timings::DEMO
+    };
+    let ground = Ground::new(timings).await;
+    stage::observe(&ground.cluster).await;
+    let over = CancellationToken::new();
+    let writers = clients(&ground.cluster, "writer")
+        .await
+        .into_iter()
+        .zip(0..);
+    let writers = writers.map(|(api, host)| tokio::spawn(writes(api, host, over.clone())));
+    let mut scene = Scene {
+        lookers: clients(&ground.cluster, "looker").await,
+        ground,
+        fences: Vec::new(),
+    };
+    let writers: Vec<_> = writers.collect();
+    for fate in [Fate::Killed, Fate::Frozen] {
+        for victim in [Victim::Proposer, Victim::Leader] {
+            for step in [
+                Step::Proposed,
+                Step::Fenced,
+                Step::Approved,
+                Step::Committed,
+            ] {
+                let mut tries = 1;
+                while !scene.play(victim, fate, step).await {
+                    tries += 1;
+                    assert!(tries <= TRIES_MAX, "{victim:?} never showed {step:?}");
+                }
+                println!("{victim:?} {fate:?} at {step:?}, in try {tries}");
+            }
+        }
+    }
+    over.cancel();
+    let written = join_all(writers).await.into_iter().flat_map(Result::unwrap);
+    judged(&scene.ground.cluster, written.chain(scene.fences).collect()).await;
+}

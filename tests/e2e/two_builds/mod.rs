@@ -1,0 +1,195 @@
+//! The newest released build and this one in a single cluster. Daemons are upgraded and downgraded
+//! host by host during rolls. After `cluster finalize`, the released build must refuse to start.
+//!
+//! `cargo xtask upgrade` builds the release and runs this test.
+
+mod digests;
+mod processes;
+mod scene;
+
+use std::process::Stdio;
+
+use aegis_updates_core::base::duration::Millis;
+use aegis_updates_host::marker;
+use aegis_updates_testbed::stage::PATIENCE;
+use aegis_updates_testbed::timings::Timings;
+use serde_json::{Value, json};
+use tokio::process::Command;
+use tokio::time::{Instant, timeout};
+
+use self::digests::{Asking, Compared};
+use self::processes::DatabasePids;
+use self::scene::{Build, Scene};
+
+const NAMES: [&str; 3] = ["n1", "n2", "n3"];
+/// A node stays in hand long enough for a daemon to be exchanged meanwhile.
+const SOAK: Millis = Millis(2_500);
+/// Nothing here is about a database or a quorum that is late; a busy machine gets its time.
+const PATIENT: Millis = Millis(40_000);
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a released build: cargo xtask upgrade"]
+async fn daemons_upgrade_and_downgrade_in_mid_roll_until_finalized() {
+    let begun = Instant::now();
+    let mut timings = Timings::DEMO;
+    timings.soak = SOAK;
+    timings.verify = PATIENT;
+    timings.rejoin = PATIENT;
+    timings.health_grace = PATIENT;
+    timings.quorum_loss_grace = PATIENT;
+    let mut scene = Scene::form(timings).await;
+    let pids = DatabasePids::watch(&scene.cluster);
+    let asking = Asking::start(scene.cluster.api.clone());
+
+    upgrade_in_mid_roll(&mut scene).await;
+    downgrade_in_mid_roll(&mut scene).await;
+    let after_rolls = pids.seen();
+    println!("database PIDs after two rolls and six daemon swaps: {after_rolls:?}");
+    assert!(
+        after_rolls.iter().all(|pids| pids.len() == 3),
+        "each database starts once at first, and once per roll"
+    );
+    finalize(&mut scene).await;
+    an_old_daemon_is_refused(&mut scene).await;
+    println!(
+        "database PIDs after four more daemon starts:         {:?}",
+        pids.seen()
+    );
+    assert_eq!(pids.seen(), after_rolls);
+    let plan = scene.begin_plan("1.3.0", &["n1"]).await;
+    scene.completes(&plan).await;
+
+    let compared = asking.finish().await;
+    let Compared {
+        indexes, across, ..
+    } = compared;
+    let (exchanged, seconds) = (scene.exchanged, begun.elapsed().as_secs());
+    println!(
+        "net two-builds: runs=1 violations={} seconds={seconds} faults: exchanged-daemon={exchanged} \
+         refused-start=2 covered: plans=3 compared-indexes={indexes} across-builds={across}",
+        compared.apart.len()
+    );
+    let what = format!("states apart: {:#?}", compared.apart);
+    scene.must(compared.apart.is_empty(), &what).await;
+    let what = format!("too little was compared: {compared}");
+    scene.must(indexes >= 10 && across >= 2, &what).await;
+}
+
+/// The cluster cannot be finalized until the last daemon is upgraded.
+async fn upgrade_in_mid_roll(scene: &mut Scene) {
+    let plan = scene.begin_plan("1.1.0", &NAMES).await;
+    for (at, name) in NAMES.into_iter().enumerate() {
+        live(scene, &plan, at == 0).await;
+        scene.exchange(name, Build::Current).await;
+        if at < 2 {
+            refused(scene, &NAMES[at + 1..]).await;
+        }
+    }
+    scene.completes(&plan).await;
+    version_is(scene, 1).await;
+}
+
+async fn downgrade_in_mid_roll(scene: &mut Scene) {
+    let plan = scene.begin_plan("1.2.0", &NAMES).await;
+    for (at, name) in NAMES.into_iter().enumerate() {
+        live(scene, &plan, at == 0).await;
+        scene.exchange(name, Build::Released).await;
+        refused(scene, &NAMES[..=at]).await;
+    }
+    scene.completes(&plan).await;
+    version_is(scene, 1).await;
+}
+
+async fn finalize(scene: &mut Scene) {
+    for name in NAMES {
+        scene.exchange(name, Build::Current).await;
+    }
+    // The leader may be new, and hears every host each second.
+    let member = scene.address("n1");
+    let ask = json!({});
+    let raised = scene
+        .until(PATIENCE, "the version is raised", async |scene| {
+            let path = "/cluster/finalize";
+            let answer = scene.ask(&member, "POST", path, Some(&ask)).await?;
+            answer.status.is_success().then_some(answer.body)
+        })
+        .await;
+    scene
+        .must(raised["version"] == 2, &format!("raised: {raised}"))
+        .await;
+    version_is(scene, 2).await;
+    let again = scene
+        .settled("n2", "/cluster/finalize", &json!({ "version": 2 }))
+        .await;
+    let unchanged = again.status == 200 && again.body["changed"] == false;
+    scene.must(unchanged, &format!("again: {again:?}")).await;
+    let lower = scene
+        .settled("n3", "/cluster/finalize", &json!({ "version": 1 }))
+        .await;
+    let kept = lower.status == 409 && lower.body["code"] == "cluster_version";
+    scene.must(kept, &format!("lower: {lower:?}")).await;
+}
+
+/// The released build stops at the marker. If an operator removes the marker, as its message
+/// suggests, it stops at the store.
+async fn an_old_daemon_is_refused(scene: &mut Scene) {
+    let host = scene.cluster.host_mut("n2").unwrap();
+    host.stop().await.unwrap();
+    let marker = marker::path(&host.install_path());
+    for (code, message) in [(78, "owner's marker"), (70, "written by a newer version")] {
+        let mut old = Command::new(Build::Released.program());
+        old.args(["serve", "--config"])
+            .arg(host.config_path())
+            .stdin(Stdio::null())
+            .kill_on_drop(true);
+        let output = timeout(PATIENCE, old.output()).await.unwrap().unwrap();
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(stderr.contains(message), "{stderr}");
+        assert_eq!(output.status.code(), Some(code), "{stderr}");
+        std::fs::remove_file(&marker).unwrap();
+    }
+    scene.start("n2", Build::Current).await;
+    version_is(scene, 2).await;
+}
+
+/// `certain`: the plan was just begun. Later exchanges may meet its end on a quick machine.
+async fn live(scene: &Scene, plan: &str, certain: bool) {
+    let status = scene.status(plan).await.unwrap_or_default();
+    println!("{plan} is {status} while a daemon is exchanged");
+    let live = status == "InProgress";
+    scene
+        .must(live || !certain, &format!("{plan} is {status}"))
+        .await;
+}
+
+/// The version is not raised, at whichever member one asks; these are named as the reason.
+async fn refused(scene: &Scene, old: &[&str]) {
+    for name in NAMES {
+        let answer = scene
+            .settled(name, "/cluster/finalize", &json!({ "version": 2 }))
+            .await;
+        let named = |node: &&str| {
+            let members = answer.body["details"]["members"].as_array();
+            let is = |member: &Value| member["node"] == **node;
+            members.is_some_and(|members| members.iter().any(is))
+        };
+        let well = answer.status == 409
+            && answer.body["code"] == "version_unsupported"
+            && old.iter().all(named);
+        let what = format!("finalize at {name}, {old:?} being old: {answer:?}");
+        scene.must(well, &what).await;
+    }
+}
+
+async fn version_is(scene: &Scene, version: u64) {
+    for name in NAMES {
+        let member = scene.address(name);
+        let what = format!("{name} is at version {version}");
+        scene
+            .until(PATIENCE, &what, async |scene| {
+                let answer = scene.ask(&member, "GET", "/cluster", None).await?;
+                (answer.body["version"] == version).then_some(())
+            })
+            .await;
+    }
+}

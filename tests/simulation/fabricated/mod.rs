@@ -1,0 +1,448 @@
+//! Bad records by hand, and the checker that must refuse each. A checker that cannot fail proves nothing.
+
+mod agreed;
+mod losses;
+mod ordered;
+mod permits;
+
+use aegis_updates_core::access::principal::Principal;
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::ids::{Generation, MemberId, NodeName, PlanId};
+use aegis_updates_core::decision::waiting::gates;
+use aegis_updates_core::fleet::intent::{Evidence, Goal, Granted, Intent, PermitKind};
+use aegis_updates_core::fleet::node::Slot;
+use aegis_updates_core::fleet::observation::Database;
+use aegis_updates_core::fleet::view::Heard;
+use aegis_updates_core::journal::fact::Fact;
+use aegis_updates_core::journal::record::Record;
+use aegis_updates_core::plans::gates::{BlockedGate, Gate};
+use aegis_updates_core::plans::plan::Status;
+use aegis_updates_core::plans::progress;
+use aegis_updates_core::plans::spec::Binary;
+use aegis_updates_core::state_machine::commands::{Command, Grant, Purpose, Tick};
+use aegis_updates_core::state_machine::state::{Reply, State};
+use aegis_updates_testbed::rules::ended::ended_truly;
+use aegis_updates_testbed::rules::i02;
+use aegis_updates_testbed::simulation::invariants::{facts, i10, i11, i22, voters};
+use aegis_updates_testbed::simulation::oracle::{Step, Times};
+use aegis_updates_testbed::simulation::random::Random;
+use aegis_updates_testbed::simulation::setting::plain;
+use aegis_updates_testbed::simulation::world::World;
+use aegis_updates_testbed::simulation::world::truth::Truth;
+
+const FIRST: Principal = Principal::Member {
+    member: MemberId(1),
+};
+
+/// A formed cluster of three with a live plan, all nodes staged.
+fn world() -> World {
+    let mut world = World::new(1, plain(3), false);
+    world.form();
+    let staged = world.run_until(60_000, |world| {
+        let live = world.oracle.state.live_plan();
+        live.is_some_and(|plan| plan.all_staged())
+    });
+    assert!(staged, "{:?}", world.oracle.violation());
+    world
+}
+
+fn name(number: usize) -> NodeName {
+    format!("n{number}").parse().unwrap()
+}
+
+fn evidence(healthy: [bool; 3], age_ms: u64) -> Vec<Evidence> {
+    let one = |(number, healthy): (usize, bool)| Evidence {
+        node: name(number + 1),
+        healthy,
+        age_ms,
+    };
+    healthy.into_iter().enumerate().map(one).collect()
+}
+
+fn grant(world: &World, node: usize, evidence: Vec<Evidence>) -> Command {
+    let plan = world.oracle.state.live_plan().unwrap();
+    Command::Grant(Grant {
+        plan: plan.id,
+        revision: plan.revision,
+        node: name(node),
+        after: Generation::default(),
+        purpose: Purpose::Update,
+        evidence,
+        others: None,
+    })
+}
+
+fn judged(
+    judge: impl FnOnce(&Step<'_>) -> Result<(), String>,
+    command: &Command,
+    before: &State,
+    after: &State,
+    facts: &[Record],
+) -> Result<(), String> {
+    let times = Times {
+        appended_ms: 9_000,
+        wall_bound_ms: after.head.clock.wall_ms,
+        ..Times::default()
+    };
+    judge(&Step {
+        now_ms: 10_000_000,
+        appended_ms: 10_000_000,
+        actor: &FIRST,
+        command,
+        before: Some(before),
+        after,
+        result: &Ok(Reply::Done),
+        facts,
+        times: &times,
+    })
+}
+
+fn record(fact: Fact) -> Record {
+    Record {
+        index: 99,
+        ordinal: 0,
+        term: 1,
+        run_ms: 0,
+        wall_ms: 0,
+        actor: String::new(),
+        reason: None,
+        fact,
+        stored_fact: None,
+        chain: Digest::of(b""),
+    }
+}
+
+/// What an accepted grant of `node` writes, judged in a cluster that stood like `before`.
+fn granted(
+    before: &State,
+    node: usize,
+    evidence: Vec<Evidence>,
+    leader: u64,
+) -> Option<&'static str> {
+    let plan = before.live_plan().unwrap().id;
+    let first = before.nodes[&name(node)].slot.is_none();
+    let fact = Fact::Granted {
+        plan,
+        node: name(node),
+        generation: before.nodes[&name(node)].generation.next(),
+        goal: "update".to_owned(),
+        leader: MemberId(leader),
+        first,
+        evidence,
+        others: None,
+    };
+    by_facts(before, fact)
+}
+
+/// The invariant that a fact breaks.
+fn by_facts(before: &State, fact: Fact) -> Option<&'static str> {
+    let facts = [Record {
+        term: before.head.term.number,
+        ..record(fact)
+    }];
+    let command = Command::Tick(Tick { previous_ms: 0 });
+    by_command(&command, before, &facts)
+}
+
+/// The invariant that a command breaks which wrote these facts.
+fn by_command(command: &Command, before: &State, facts: &[Record]) -> Option<&'static str> {
+    let mut broken = None;
+    let judge = |step: &Step<'_>| {
+        broken = facts::judge(step).map(|(which, _)| which);
+        Ok(())
+    };
+    judged(judge, command, before, before, facts).unwrap();
+    broken
+}
+
+#[test]
+fn i1_a_take_on_too_little_or_too_old_evidence() {
+    let world = world();
+    let state = &world.oracle.state;
+    let bad = |evidence| granted(state, 2, evidence, 1);
+    assert_eq!(bad(evidence([true, true, true], 3_000)), None);
+    assert_eq!(bad(evidence([true, true, true], 3_001)), Some("I1"));
+    assert_eq!(bad(evidence([false, true, true], 0)), Some("I1"));
+    let mut over = state.clone();
+    let slot = Slot {
+        plan: PlanId(1),
+        was_healthy: true,
+        ran: None,
+        since_run_ms: 0,
+    };
+    over.nodes.get_mut(&name(3)).unwrap().slot = Some(slot);
+    over.plans
+        .get_mut(&PlanId(1))
+        .unwrap()
+        .strategy
+        .min_available = Some(1);
+    assert_eq!(granted(&over, 2, evidence([true; 3], 0), 1), Some("I1"));
+}
+
+#[test]
+fn i1_a_rollback_that_is_not_marked_of_a_sick_node() {
+    let world = world();
+    let state = &world.oracle.state;
+    let broken = |marked, healthy| {
+        let mut command = grant(&world, 2, evidence(healthy, 0));
+        if let Command::Grant(grant) = &mut command {
+            grant.purpose = Purpose::Rollback { marked };
+        }
+        let fact = Fact::Granted {
+            plan: PlanId(1),
+            node: name(2),
+            generation: state.nodes[&name(2)].generation.next(),
+            goal: "rollback".to_owned(),
+            leader: MemberId(1),
+            first: true,
+            evidence: evidence(healthy, 0),
+            others: None,
+        };
+        by_command(&command, state, &[record(fact)])
+    };
+    assert_eq!(broken(false, [true, false, true]), None);
+    assert_eq!(broken(true, [true, false, false]), None);
+    assert_eq!(broken(false, [true, false, false]), Some("I1"));
+}
+
+#[test]
+fn a_grant_that_no_fact_tells() {
+    let world = world();
+    let command = grant(&world, 2, evidence([true; 3], 0));
+    let state = &world.oracle.state;
+    assert_eq!(by_command(&command, state, &[]), Some("facts"));
+}
+
+#[test]
+fn i2_two_nodes_down_by_plan() {
+    let mut world = world();
+    let mut truth = Truth::default();
+    for number in [1, 2] {
+        let id = MemberId(number);
+        world.member_mut(id).host.ready = false;
+        truth.looked(id, true);
+        truth.traffic(id, &world.members, world.now, true);
+        assert_eq!(i02::judge(&truth.down_most, 1).is_err(), number == 2);
+    }
+}
+
+#[test]
+fn i3_another_node_unhealthy_or_unknown_or_too_few_voters() {
+    let world = world();
+    // One healthy node besides is enough for I1, so that I3 has the word.
+    let mut state = world.oracle.state.clone();
+    state
+        .plans
+        .get_mut(&PlanId(1))
+        .unwrap()
+        .strategy
+        .min_available = Some(1);
+    let bad = |evidence| granted(&state, 2, evidence, 1);
+    assert_eq!(bad(evidence([true, true, true], 0)), None);
+    assert_eq!(bad(evidence([true, true, false], 0)), Some("I3"));
+    let mut unknown = evidence([true, true, true], 0);
+    unknown.pop();
+    assert_eq!(bad(unknown), Some("I3"));
+    let mut skipped = state.clone();
+    let plan = skipped.plans.get_mut(&PlanId(1)).unwrap();
+    let reason = String::new();
+    plan.nodes.get_mut(&name(3)).unwrap().status = progress::Status::Skipped { reason };
+    assert_eq!(
+        granted(&skipped, 2, evidence([true, true, false], 0), 1),
+        None
+    );
+    assert_eq!(voters::stay(2, 3), Ok(()));
+    assert!(voters::stay(1, 3).is_err());
+}
+
+#[test]
+fn i4_the_leaders_node_first_and_a_begin_of_another_term() {
+    let world = world();
+    let state = &world.oracle.state;
+    let leads = |node| granted(state, node, evidence([true; 3], 0), 1);
+    assert_eq!(leads(2), None);
+    assert_eq!(leads(1), Some("I4"));
+    let begun_in = |term| {
+        let mut before = state.clone();
+        let node = before.nodes.get_mut(&name(2)).unwrap();
+        let binary = Binary {
+            version: "1.0.0".to_owned(),
+            digest: Digest::of(b""),
+        };
+        let generation = node.generation;
+        node.intent = Some(Intent {
+            generation,
+            plan: PlanId(1),
+            goal: Goal::Rollback {
+                target: binary,
+                marked: false,
+                keeps_writes: false,
+            },
+            deadlines: Default::default(),
+            granted: Some(Granted {
+                term,
+                run_ms: 0,
+                was_healthy: true,
+            }),
+            hard_fork: false,
+            hooks: Vec::new(),
+            restart: false,
+            restore: None,
+            data: Default::default(),
+        });
+        let permitted = Fact::Permitted {
+            node: name(2),
+            generation,
+            kind: PermitKind::Drain,
+            attempt: 1,
+        };
+        by_facts(&before, permitted)
+    };
+    let term = state.head.term.number;
+    assert_eq!(begun_in(term), None);
+    assert_eq!(begun_in(term - 1), Some("I4"));
+}
+
+#[test]
+fn i10_completed_with_another_version_and_rolled_back_with_the_new_binary() {
+    let world = world();
+    let mut state = world.oracle.state.clone();
+    let plan = state.plans.get_mut(&PlanId(1)).unwrap();
+    plan.status = Status::Completed;
+    for node in plan.nodes.values_mut() {
+        node.status = progress::Status::Updated;
+        node.permitted = true;
+    }
+    let target = plan.target_of(&name(1)).unwrap();
+    let runs = |version: &str| Database {
+        digest: Some(target.digest),
+        installed: None,
+        version: Some(version.to_owned()),
+        healthy: true,
+        drained: false,
+    };
+    let judge = |state: &State| ended_truly(state, state.plan(PlanId(1)).unwrap());
+    for node in state.nodes.values_mut() {
+        node.database = runs(&target.version);
+    }
+    assert_eq!(judge(&state), Ok(()));
+    state.nodes.get_mut(&name(2)).unwrap().database = runs("0.0.1");
+    assert!(judge(&state).is_err());
+    let really = |installed, says: &str| {
+        let runs = i10::Runs {
+            installed,
+            says: Some(says.to_owned()),
+        };
+        i10::really(
+            state.plan(PlanId(1)).unwrap(),
+            "n1",
+            &runs,
+            target.digest,
+            &target.version,
+        )
+    };
+    assert_eq!(really(Some(target.digest), &target.version), Ok(()));
+    assert!(really(Some(target.digest), "0.0.1").is_err());
+    assert!(really(None, &target.version).is_err());
+    state.plans.get_mut(&PlanId(1)).unwrap().status = Status::RolledBack;
+    assert!(judge(&state).is_err());
+}
+
+#[test]
+fn i11_a_plan_that_moves_for_ever_and_a_node_left_drained() {
+    let mut world = world();
+    assert!(i11::unrest(&world).is_some(), "a live plan is no rest");
+    let plan = world.oracle.state.plans.get_mut(&PlanId(1)).unwrap();
+    plan.status = Status::Completed;
+    world.run_until(2_000, |_| false);
+    for member in &mut world.members {
+        (member.host.ready, member.host.drained) = (true, false);
+    }
+    assert_eq!(
+        world
+            .members
+            .iter()
+            .find_map(|member| i11::left_out(member, world.now)),
+        None
+    );
+    world.members[2].host.drained = true;
+    assert!(i11::left_out(&world.members[2], world.now).is_some());
+    assert!(i11::overdue("rollback_deadline passed; not rolled back: n1", true).is_err());
+}
+
+#[test]
+fn i22_a_begin_without_quorum_and_a_loss_that_was_none() {
+    assert_eq!(i22::quorum_behind(1_000), Ok(()));
+    assert!(i22::quorum_behind(1_001).is_err());
+    let world = world();
+    let state = &world.oracle.state;
+    let lost = record(Fact::QuorumLost {
+        plan: PlanId(1),
+        cause: "voters had no quorum".to_owned(),
+    });
+    let command = Command::Tick(Tick { previous_ms: 0 });
+    let at = |appended_ms| {
+        let times = Times {
+            appended_ms,
+            wall_bound_ms: state.head.clock.wall_ms,
+            ..Times::default()
+        };
+        i22::judge(&Step {
+            now_ms: 100_000,
+            appended_ms: 100_000,
+            actor: &FIRST,
+            command: &command,
+            before: None,
+            after: state,
+            result: &Ok(Reply::Done),
+            facts: std::slice::from_ref(&lost),
+            times: &times,
+        })
+    };
+    assert_eq!(at(80_000), Ok(()));
+    assert!(at(99_000).is_err());
+    let mut fast = state.clone();
+    fast.head.clock.run_ms = u64::MAX;
+    assert!(judged(i22::judge, &command, state, &fast, &[]).is_err());
+    assert_eq!(i22::wall_is_a_majoritys(5_000, 5_000), Ok(()));
+    assert!(i22::wall_is_a_majoritys(5_001, 5_000).is_err());
+}
+
+#[test]
+fn chance_is_the_seed_and_nothing_else() {
+    let draw = |seed| {
+        let mut random = Random::new(seed);
+        [
+            random.next(),
+            random.between(3, 9),
+            u64::from(random.percent(50)),
+            random.split().next(),
+        ]
+    };
+    assert_eq!(draw(7), draw(7));
+    assert_ne!(draw(7), draw(8));
+}
+
+#[test]
+fn i11_a_sick_node_whose_way_back_waits_for_a_slot() {
+    let mut world = world();
+    let plan = world.oracle.state.plans.get_mut(&PlanId(1)).unwrap();
+    plan.status = Status::RollingBack;
+    let mut view = world.view(MemberId(1));
+    let blocked = [BlockedGate::new(Gate::Slot, "in hand: n1")];
+    let waits: Vec<_> = gates(PlanId(1), &name(2), &blocked).collect();
+    let state = &world.oracle.state;
+    assert_eq!(
+        i11::waits_for_a_slot(state, &view, &waits),
+        Ok(()),
+        "it is healthy"
+    );
+    let host = view.hosts.get_mut(&name(2)).unwrap();
+    let Heard::Lately { sample, .. } = &mut host.heard else {
+        panic!("it was heard");
+    };
+    let sample = std::sync::Arc::make_mut(sample);
+    sample.healthy = false;
+    assert!(i11::waits_for_a_slot(state, &view, &waits).is_err());
+    assert_eq!(i11::waits_for_a_slot(state, &view, &[]), Ok(()));
+}

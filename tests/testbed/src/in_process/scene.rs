@@ -1,0 +1,373 @@
+//! A cluster as the cases need it: formed, with nodes that exist only in the log, and with plans at the
+//! stage that a refusal is about. What happens to them is written into the log by the test's own hand.
+
+use std::collections::BTreeSet;
+
+use aegis_updates_core::access::principal::{Principal, Role};
+use aegis_updates_core::access::secret::Secret;
+use aegis_updates_core::access::token::Permission;
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::ids::{MemberId, NodeName, PlanId};
+use aegis_updates_core::base::version::Supported;
+use aegis_updates_core::fleet::intent::{Evidence, Permit, PermitKind};
+use aegis_updates_core::fleet::node::Node;
+use aegis_updates_core::fleet::observation::{Answer, Database, Observation, Report};
+use aegis_updates_core::fleet::view::Sample;
+use aegis_updates_core::plans::spec::{Binary, Release, Spec};
+use aegis_updates_core::plans::strategy::Strategy;
+use aegis_updates_core::releases::repository::{Metadata, Repository};
+use aegis_updates_core::state_machine::commands::{
+    AcceptPermit, Command, CreateToken, ExecutePlan, FormCluster, Grant, JoinCluster, Purpose,
+    Settings,
+};
+use aegis_updates_core::state_machine::refusal::Refusal;
+use aegis_updates_core::state_machine::state::Reply;
+use aegis_updates_core::state_machine::submission::{RequestKey, Submission};
+use aegis_updates_server::control::peers::wire::SampleAsk;
+use futures_util::stream::{self, StreamExt as _};
+
+use super::rig::{CLUSTER, ME, Rig};
+
+pub const PLAN: PlanId = PlanId(1);
+/// Proposals on their way at once where thousands are needed.
+const AT_ONCE: usize = 4_096;
+
+pub fn name(number: u64) -> NodeName {
+    format!("node-{number}").parse().unwrap()
+}
+
+pub fn secret_of(role: Role) -> String {
+    format!("aut_{role}")
+}
+
+/// What every node runs before a plan.
+pub fn old() -> Binary {
+    Binary {
+        version: "1.0.0".to_owned(),
+        digest: Digest::of(b"old"),
+    }
+}
+
+pub fn spec(nodes: Option<&[u64]>, strategy: Strategy) -> Spec {
+    Spec {
+        release: Some(Release {
+            version: "1.1.0".parse().unwrap(),
+            url: "https://ok.example/aegis-1.1.0".to_owned(),
+            sha256: Digest::of(b"new"),
+            upgrades_from: None,
+            back_up_data: false,
+            hard_fork: false,
+            irreversible: false,
+        }),
+        drain_ms: None,
+        nodes: nodes.map(|numbers| numbers.iter().map(|number| name(*number)).collect()),
+        strategy,
+        data: Default::default(),
+    }
+}
+
+/// Without any release.
+pub fn repository() -> Repository {
+    Repository {
+        url: "https://ok.example/releases".to_owned(),
+        product: "aegis-server".to_owned(),
+        root: "{}".to_owned(),
+        metadata: Metadata::default(),
+        window: None,
+        cohorts: BTreeSet::new(),
+    }
+}
+
+pub fn joiner(number: u64, token: Digest) -> JoinCluster {
+    JoinCluster {
+        token,
+        nonce: Digest::of(format!("nonce {number}").as_bytes()),
+        node: name(number),
+        address: format!("http://host-{number}:1"),
+        api: String::new(),
+        peer: format!("host-{number}:2"),
+        zone: None,
+        key: None,
+        watched: false,
+    }
+}
+
+pub fn join_token(id: &str, secret: Digest) -> Command {
+    Command::CreateToken(CreateToken {
+        id: id.to_owned(),
+        hash: secret,
+        grants: Permission::Join,
+        ttl_ms: 3_600_000,
+        key: None,
+    })
+}
+
+impl Rig {
+    /// A cluster of this many nodes, of which only the first has a member.
+    pub async fn of(nodes: u64) -> Self {
+        Self::with_voters_max(nodes, 5).await
+    }
+
+    pub async fn with_voters_max(nodes: u64, voters_max: usize) -> Self {
+        let rig = Self::unformed().await;
+        let founder = FormCluster {
+            cluster: CLUSTER.to_owned(),
+            node: name(1),
+            member: ME,
+            address: "http://127.0.0.1:1".to_owned(),
+            api: String::new(),
+            peer: rig.peer.clone(),
+            zone: None,
+            key: None,
+            watched: false,
+            settings: Settings {
+                url_allow: vec!["https://ok.example/".to_owned(), "upload://".to_owned()],
+                voters_max,
+                ..Settings::default()
+            },
+            token: None,
+            version: None,
+        };
+        // Through the replica, so that the log's wall clock is the host's.
+        let replica = rig.member_service.replica();
+        let formed = replica
+            .submit(replica.own(Command::FormCluster(founder)))
+            .await;
+        formed.unwrap();
+        for role in Role::ALL {
+            rig.must(
+                ME,
+                token(
+                    &format!("{role}-1"),
+                    &secret_of(role),
+                    Permission::Role(role),
+                ),
+            )
+            .await;
+        }
+        for number in 2..=nodes {
+            let secret = Digest::of(&number.to_be_bytes());
+            rig.must(ME, join_token(&format!("join-{number}"), secret))
+                .await;
+            rig.must(ME, Command::JoinCluster(joiner(number, secret)))
+                .await;
+        }
+        rig
+    }
+
+    pub async fn put(&self, member: MemberId, command: Command) -> Result<Reply, Refusal> {
+        self.append(&submission(member, command)).await
+    }
+
+    pub async fn must(&self, member: MemberId, command: Command) -> Reply {
+        let shown = format!("{command:?}");
+        match self.put(member, command).await {
+            Ok(reply) => reply,
+            Err(refusal) => panic!("{shown}: {refusal}"),
+        }
+    }
+
+    /// All of these, many at once; none may be refused.
+    pub async fn must_all(&self, submissions: impl Iterator<Item = Submission>) {
+        let put = |submission: Submission| async move { self.append(&submission).await };
+        let outcomes = stream::iter(submissions).map(put);
+        let refused = outcomes
+            .buffer_unordered(AT_ONCE)
+            .filter(|outcome| std::future::ready(outcome.is_err()));
+        assert_eq!(refused.count().await, 0);
+    }
+
+    pub fn node(&self, number: u64) -> Node {
+        self.state().nodes[&name(number)].clone()
+    }
+
+    /// A report of a node's host about its newest generation.
+    pub fn report(&self, number: u64, database: Database, report: Report) -> Observation {
+        let node = self.node(number);
+        Observation {
+            node: node.name,
+            generation: node.generation,
+            sequence: node.sequence + 1,
+            database,
+            report,
+        }
+    }
+
+    pub async fn see(&self, number: u64, database: Database, report: Report) {
+        let member = self.node(number).member;
+        let seen = self.report(number, database, report);
+        self.must(member, Command::Observe(seen)).await;
+    }
+
+    pub async fn create(&self, spec: Spec) {
+        self.must(ME, Command::CreatePlan(spec)).await;
+    }
+
+    pub async fn execute(&self) {
+        let execute = Command::ExecutePlan(ExecutePlan {
+            plan: PLAN,
+            revision: None,
+            basis: None,
+        });
+        self.must(ME, execute).await;
+    }
+
+    /// Three nodes and a plan over them that waits to be executed.
+    pub async fn pending() -> Self {
+        Self::pending_as(Strategy::default()).await
+    }
+
+    pub async fn pending_as(strategy: Strategy) -> Self {
+        let rig = Self::of(3).await;
+        rig.create(spec(None, strategy)).await;
+        rig
+    }
+
+    pub async fn running() -> Self {
+        Self::running_as(Strategy::default()).await
+    }
+
+    pub async fn running_as(strategy: Strategy) -> Self {
+        let rig = Self::pending_as(strategy).await;
+        rig.execute().await;
+        rig
+    }
+
+    /// Every node has the new binary and its rollback.
+    pub async fn staged() -> Self {
+        Self::staged_as(Strategy::default()).await
+    }
+
+    pub async fn staged_as(strategy: Strategy) -> Self {
+        let rig = Self::running_as(strategy).await;
+        rig.stage().await;
+        rig
+    }
+
+    pub async fn stage(&self) {
+        for number in 1..=3 {
+            let rollback_target = old();
+            self.see(number, healthy(), Report::Preflight { rollback_target })
+                .await;
+            let staged = Report::Answered {
+                answer: Answer::Staged,
+                acted: false,
+            };
+            self.see(number, healthy(), staged).await;
+        }
+    }
+
+    pub fn grant(&self, number: u64, seen: &[u64]) -> Grant {
+        let evidence = seen.iter().map(|number| Evidence {
+            node: name(*number),
+            healthy: true,
+            age_ms: 10,
+        });
+        Grant {
+            plan: PLAN,
+            revision: self.state().plans[&PLAN].revision,
+            node: name(number),
+            after: self.node(number).generation,
+            purpose: Purpose::Update,
+            evidence: evidence.collect(),
+            others: None,
+        }
+    }
+
+    /// The second node is in hand.
+    pub async fn granted() -> Self {
+        let rig = Self::staged().await;
+        rig.must(ME, Command::Grant(rig.grant(2, &[1, 2, 3]))).await;
+        rig
+    }
+
+    pub fn permit(&self, kind: PermitKind, attempt: u64) -> Permit {
+        Permit {
+            generation: self.node(2).generation,
+            kind,
+            attempt,
+        }
+    }
+
+    /// The second node is in hand, and its host has begun.
+    pub async fn permitted() -> Self {
+        let rig = Self::granted().await;
+        let permit = Command::AcceptPermit(AcceptPermit {
+            node: name(2),
+            permit: rig.permit(PermitKind::Drain, 1),
+        });
+        rig.must(MemberId(2), permit).await;
+        rig
+    }
+
+    /// The leader has just heard every host, and each said that its database is well.
+    pub fn hear(&self) {
+        let state = self.state();
+        for node in state.nodes.values().cloned() {
+            let sample = Sample {
+                healthy: true,
+                version: node.database.version.or(Some(old().version)),
+                digest: node.database.digest.or(Some(old().digest)),
+                ready: !node.database.drained,
+                drained: node.database.drained,
+                safe_to_stop: Ok(()),
+                disk_free_bytes: 1 << 40,
+                generation: node.generation,
+                step: None,
+                remarks: Default::default(),
+            };
+            let ask = SampleAsk {
+                node: node.name,
+                sample,
+                supports: Some(Supported::FIRST),
+                wall_ms: None,
+                replaced: None,
+                applied: Some(state.head.applied),
+            };
+            assert!(self.member_service.sample(node.member, ask).leads);
+        }
+    }
+}
+
+pub fn healthy() -> Database {
+    Database {
+        digest: Some(old().digest),
+        installed: Some(old().digest),
+        version: Some("1.0.0".to_owned()),
+        healthy: true,
+        drained: false,
+    }
+}
+
+pub fn token(id: &str, secret: &str, grants: Permission) -> Command {
+    Command::CreateToken(CreateToken {
+        id: id.to_owned(),
+        hash: Secret::from(secret).hash(),
+        grants,
+        ttl_ms: 3_600_000,
+        key: None,
+    })
+}
+
+/// Without a moment of its own: neither clock moves by it.
+pub fn submission(member: MemberId, command: Command) -> Submission {
+    Submission {
+        elapsed_ms: 0,
+        run_ms: None,
+        wall_ms: 0,
+        actor: Principal::Member { member },
+        reason: None,
+        request: None,
+        command,
+    }
+}
+
+pub fn keyed(member: MemberId, command: Command, key: &str) -> Submission {
+    Submission {
+        request: Some(RequestKey {
+            key: key.to_owned(),
+            body: Digest::of(key.as_bytes()),
+        }),
+        ..submission(member, command)
+    }
+}

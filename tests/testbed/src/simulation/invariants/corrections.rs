@@ -1,0 +1,58 @@
+//! What people change afterwards. A plan that has begun keeps its file. A token opens by its newest secret; nobody takes
+//! over one that has a say, and one whose secret a replaced administrator saw opens nothing. Labels stay as they were told.
+
+use aegis_updates_core::state_machine::commands::Command;
+
+use super::orders::Orders;
+use crate::simulation::oracle::Step;
+
+pub fn judge(step: &Step<'_>, orders: &Orders) -> Result<(), String> {
+    let (state, by) = (step.after, || step.by());
+    match (step.command, step.result) {
+        (Command::EditPlan(edit), Ok(_)) => {
+            let plan = &state.plans[&edit.plan];
+            let brings = plan.release.as_ref().map(|release| release.sha256);
+            let was = orders.files.get(&plan.id);
+            match plan.executed_wall_ms.is_some() && was.is_some_and(|was| Some(*was) != brings) {
+                true => Err(format!("{} has begun, and gets another file", plan.id)),
+                false => Ok(()),
+            }
+        }
+        (Command::RotateToken(rotate), Ok(_)) if rotate.id != by() => {
+            let now_ms = state.head.clock.wall_ms;
+            let holder = orders.tokens.get(&rotate.id);
+            match holder.is_some_and(|of| of.key.is_some() && now_ms < of.until_wall_ms) {
+                true => Err(format!("{} takes over the token of {}", by(), rotate.id)),
+                false => Ok(()),
+            }
+        }
+        _ => Ok(()),
+    }
+}
+
+/// With the orders of this entry too.
+pub fn are_as_told(step: &Step<'_>, orders: &Orders) -> Result<(), String> {
+    if step.facts.is_empty() {
+        return Ok(());
+    }
+    let now_ms = step.after.head.clock.wall_ms;
+    for (id, holder) in &orders.tokens {
+        let token = step.after.tokens.get(id);
+        let Some(token) = token.filter(|token| token.is_valid_at(now_ms)) else {
+            continue;
+        };
+        if holder.hash.is_some_and(|hash| hash != token.hash) {
+            return Err(format!("{id} opens by an old secret"));
+        }
+        if holder.is_out {
+            return Err(format!("{id} opens, and {} knows it", holder.made_by));
+        }
+    }
+    for node in step.after.nodes.values() {
+        let told = orders.labels.get(&node.member).into_iter().flatten();
+        if !told.eq(&node.labels) {
+            return Err(format!("{} has the labels {:?}", node.name, node.labels));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,89 @@
+//! I16: an update begins with the approvals that are asked for: distinct, of this very revision, by others than whoever
+//! made it, whose tokens are good. In a scope with participants each of them must approve, and nobody else can. An
+//! administrator is replaced by more than half of the approvers, not counting those whom she brought in.
+
+use std::collections::BTreeSet;
+
+use aegis_updates_core::plans::plan::Plan;
+use aegis_updates_core::state_machine::commands::{Command, ReplaceAdmin};
+use aegis_updates_core::state_machine::state::Reply;
+
+use super::orders::Orders;
+use crate::simulation::oracle::Step;
+use crate::simulation::world::keys;
+
+pub fn judge(step: &Step<'_>, orders: &Orders) -> Result<(), String> {
+    let state = step.after;
+    match (step.command, step.result) {
+        (Command::ExecutePlan(_) | Command::RollNewest(_), Ok(Reply::Plan { id, .. })) => {
+            approved(orders, &state.plans[id], state.head.clock.wall_ms)
+        }
+        (Command::ApprovePlan(approve), Ok(Reply::Done)) => {
+            may_approve(orders, &state.plans[&approve.plan], &step.by())
+        }
+        (Command::ReplaceAdmin(replace), Ok(_)) => replaced(step, orders, replace),
+        _ => Ok(()),
+    }
+}
+
+pub fn approved(orders: &Orders, plan: &Plan, wall_ms: u64) -> Result<(), String> {
+    // What brings no release has nothing to approve.
+    if !plan.is_update() {
+        return Ok(());
+    }
+    let maker = orders.makers.get(&plan.id);
+    let counts = orders.tokens.iter().filter(|(id, holder)| {
+        let given = (plan.id, plan.revision, (*id).clone());
+        let is_good = !holder.has_ended() && wall_ms < holder.until_wall_ms;
+        is_good && maker != Some(id) && orders.approvals.contains(&given)
+    });
+    let (by, keys): (BTreeSet<_>, BTreeSet<_>) = counts.map(|(id, of)| (id, &of.key)).unzip();
+    let (given, needed) = (keys.len(), orders.approvals_needed);
+    if given < needed {
+        return Err(format!(
+            "{} began with {given} of {needed} approvals",
+            plan.id
+        ));
+    }
+    let mut participants = participants(orders, plan).into_iter();
+    let missing = participants.find(|id| !by.contains(id) && maker != Some(id));
+    missing.map_or(Ok(()), |missing| {
+        Err(format!("{} began without {missing}'s approval", plan.id))
+    })
+}
+
+pub fn may_approve(orders: &Orders, plan: &Plan, by: &String) -> Result<(), String> {
+    let participants = participants(orders, plan);
+    if orders.makers.get(&plan.id) == Some(by) {
+        return Err(format!("{by} made {}, and approves it", plan.id));
+    }
+    match participants.is_empty() || participants.contains(by) {
+        true => Ok(()),
+        false => Err(format!("{by} is an outsider, and approves {}", plan.id)),
+    }
+}
+
+fn participants<'a>(orders: &'a Orders, plan: &Plan) -> BTreeSet<&'a String> {
+    let is_asked = |name| plan.asked_nodes.as_ref().is_none_or(|of| of.contains(name));
+    let scopes = orders.scopes.values();
+    let touched = scopes.filter(|scope| scope.nodes.iter().any(is_asked));
+    touched.flat_map(|scope| &scope.approvers).collect()
+}
+
+fn replaced(step: &Step<'_>, orders: &Orders, replace: &ReplaceAdmin) -> Result<(), String> {
+    let old = &replace.old;
+    let has_a_say = orders.tokens.iter().filter(|(id, holder)| {
+        let is_hers = *id == old || holder.made_by == *old;
+        let is_revoked = holder.revoked_by.as_ref().is_some_and(|by| by != old);
+        let is_young = step.after.head.clock.wall_ms < holder.until_wall_ms;
+        holder.key.is_some() && is_young && !(is_hers || is_revoked || holder.is_out)
+    });
+    let all: Vec<&String> = has_a_say.map(|(id, _)| id).collect();
+    let text = keys::replacement(step.before.unwrap_or(step.after), old, &replace.new);
+    let signed = all.iter().map(|id| keys::signature(id, &text));
+    let signed = signed.filter(|one| replace.signatures.contains(one));
+    match signed.count() {
+        signed if 2 * signed > all.len() => Ok(()),
+        signed => Err(format!("{old} is replaced by {signed} of {all:?}")),
+    }
+}

@@ -1,0 +1,43 @@
+//! I17: what is known never goes back: neither the versions of the release repository's metadata, nor a revocation, nor
+//! the epoch from which on a cached value is served.
+//! Only an administrator who trusts a repository anew begins anew. That no permit brings such a release, `permits` sees.
+
+use aegis_updates_core::state_machine::commands::Command;
+use aegis_updates_core::state_machine::state::State;
+
+use crate::simulation::oracle::Step;
+
+pub fn judge(step: &Step<'_>) -> Result<(), String> {
+    match (step.command, step.before) {
+        (Command::TrustRepository(_), _) | (_, None) => Ok(()),
+        (_, Some(before)) => followed(before, step.after),
+    }
+}
+
+pub fn followed(before: &State, after: &State) -> Result<(), String> {
+    let versions = |state: &State| {
+        let repository = state.repositories.get(&());
+        repository.map(|repository| repository.metadata.versions)
+    };
+    let (was, is) = (versions(before), versions(after));
+    if let Some(was) = was
+        && !is.is_some_and(|is| is.follows(&was))
+    {
+        return Err(format!("metadata went from {was:?} to {is:?}"));
+    }
+    let mut floors = before.floors.values();
+    if let Some(floor) = floors.find(|floor| after.cache_floor(&floor.key) < floor.epoch) {
+        return Err(format!(
+            "{} is served from before {}",
+            floor.key, floor.epoch
+        ));
+    }
+    let mut revoked = before
+        .quarantine
+        .values()
+        .filter(|known| known.is_revoked());
+    match revoked.find(|known| after.quarantine.get(&known.sha256) != Some(*known)) {
+        None => Ok(()),
+        Some(known) => Err(format!("{} was revoked, and may run again", known.version)),
+    }
+}

@@ -1,0 +1,123 @@
+//! A scope's standing moves only along the edges that are drawn, and the combinations that are illegal are not reached:
+//! both releases at once while a hard fork brings one, and anything but the new release where an update was just
+//! completed.
+
+use std::collections::BTreeSet;
+
+use aegis_updates_core::base::ids::{NodeName, PlanId};
+use aegis_updates_core::plans::plan::{Plan, Status};
+use aegis_updates_core::state_machine::standing;
+use aegis_updates_core::state_machine::standing::{Residency, Standing, decisive};
+use aegis_updates_core::state_machine::state::State;
+
+/// From and to, by their names in the tables.
+pub type Edge = (String, String);
+
+/// A scope after an entry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Look {
+    pub standing: Standing,
+    /// The update by whose release it is judged; `None` while what is under way is about another one.
+    pub update: Option<PlanId>,
+    /// The plan that says what is under way.
+    pub plan: Option<PlanId>,
+    pub is_hard_fork: bool,
+    /// That plan is an update of all its nodes, and is completed; one of them runs.
+    pub is_completed: bool,
+}
+
+impl Look {
+    pub fn at(state: &State, nodes: &BTreeSet<NodeName>) -> Self {
+        let (plan, update) = decisive(state, nodes);
+        let update = update.map(|update| update.id);
+        let is_about_it = plan.is_some_and(|plan| plan.takes_back.or(Some(plan.id)) == update);
+        let brings = plan.filter(|plan| plan.is_update());
+        let completed = |plan: &Plan| {
+            let mut there = nodes.iter().filter_map(|name| state.nodes.get(name));
+            plan.status == Status::Completed
+                && nodes.iter().all(|name| plan.nodes.contains_key(name))
+                && there.any(|node| node.database.digest.is_some())
+        };
+        Self {
+            standing: Standing::of(state, nodes),
+            update: update.filter(|_| is_about_it),
+            plan: plan.map(|plan| plan.id),
+            // On the way back nobody waits for long: clients have nobody else.
+            is_hard_fork: brings.is_some_and(|plan| plan.strategy.hard_fork && plan.goes_forward()),
+            is_completed: brings.is_some_and(completed),
+        }
+    }
+}
+
+/// The edge of what is under way, whichever plans are behind it.
+pub fn transition(before: &Look, now: &Look) -> Result<Option<Edge>, String> {
+    let [from, to] = [before, now].map(|look| format!("{:?}", look.standing.transition));
+    drawn(standing::EDGES, from, to)
+}
+
+/// The edges of residency × transition. One entry may take two: a host's report, and what follows from it.
+pub fn product(before: &Look, now: &Look) -> Result<Vec<Edge>, String> {
+    let (was, is) = (before.standing, now.standing);
+    let meet = is.residency == Residency::Coexisting && was.residency != is.residency;
+    if now.is_hard_fork && meet {
+        return Err("old and new run at once in a hard fork".to_owned());
+    }
+    let ends = now.plan == before.plan && now.is_completed && !before.is_completed;
+    if ends && was.transition != is.transition && is.residency != Residency::TargetOnly {
+        return Err(format!("an update is completed at {:?}", is.residency));
+    }
+    if now.update.is_none() || now.update != before.update {
+        return Ok(Vec::new());
+    }
+    let between = Standing {
+        residency: is.residency,
+        ..was
+    };
+    let legs = [(was, between), (between, is)];
+    let legs = legs.map(|(from, to)| drawn(standing::PRODUCT, from.name(), to.name()));
+    legs.into_iter().filter_map(Result::transpose).collect()
+}
+
+fn drawn(edges: &[(&str, &str, &str)], from: String, to: String) -> Result<Option<Edge>, String> {
+    if from == to {
+        return Ok(None);
+    }
+    match edges.iter().any(|edge| edge.0 == from && edge.2 == to) {
+        true => Ok(Some((from, to))),
+        false => Err(format!("{from} to {to} is no edge")),
+    }
+}
+
+#[test]
+fn an_edge_that_is_not_drawn_and_the_illegal_combinations() {
+    use standing::Residency::{Coexisting, LegacyOnly, TargetOnly};
+    use standing::Transition::{CuttingOver, Idle, RollingBack};
+
+    let look = |residency, transition| Look {
+        standing: Standing {
+            residency,
+            transition,
+        },
+        update: Some(PlanId(1)),
+        plan: Some(PlanId(1)),
+        is_hard_fork: false,
+        is_completed: false,
+    };
+    let rolls = look(Coexisting, CuttingOver);
+    let completed = |residency| Look {
+        is_completed: true,
+        ..look(residency, Idle)
+    };
+    assert_eq!(product(&rolls, &completed(TargetOnly)).unwrap().len(), 2);
+    assert!(product(&rolls, &completed(Coexisting)).is_err());
+    assert!(product(&look(Coexisting, RollingBack), &rolls).is_err());
+    let (old, is_hard_fork) = (look(LegacyOnly, CuttingOver), true);
+    assert!(product(&old, &rolls).is_ok());
+    let forks = Look {
+        is_hard_fork,
+        ..rolls
+    };
+    assert!(product(&old, &forks).is_err());
+    let waits = look(LegacyOnly, standing::Transition::AwaitingCutover);
+    assert!(product(&rolls, &waits).is_err() && transition(&rolls, &waits).is_ok());
+}

@@ -1,0 +1,22 @@
+//! The deterministic simulation: a whole cluster of pure state machines, driven from a seed.
+//!
+//! `world` holds the members, hosts and clients, `faults` disturbs them, and `oracle` checks every step against the
+//! `invariants`. The `simulation`, `fuzz` and `cluster` tests share it.
+
+pub mod coverage;
+pub mod faults;
+pub mod invariants;
+pub mod met;
+pub mod oracle;
+pub mod random;
+pub mod setting;
+pub mod trace;
+pub mod world;
+
+/// Reads a number from the environment.
+pub fn number(variable: &str, otherwise: u64) -> u64 {
+    std::env::var(variable)
+        .ok()
+        .and_then(|text| text.parse().ok())
+        .unwrap_or(otherwise)
+}

@@ -1,0 +1,467 @@
+//! The observer: applies every committed entry to a state of its own the instant it is committed, and asks the
+//! invariants after each. Sees what no member can; changes nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use aegis_updates_core::access::principal::Principal;
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::ids::{Generation, MemberId, NodeName, PlanId};
+use aegis_updates_core::host_machine::Input;
+use aegis_updates_core::journal::fact::Fact;
+use aegis_updates_core::journal::record::Record;
+use aegis_updates_core::plans::plan::Plan;
+use aegis_updates_core::state_machine::apply::{
+    Outcome, apply, apply_first_of_term, apply_membership,
+};
+use aegis_updates_core::state_machine::check::{Violation as Found, check};
+use aegis_updates_core::state_machine::commands::{AcceptPermit, Command, Grant, Purpose};
+use aegis_updates_core::state_machine::refusal::Refusal;
+use aegis_updates_core::state_machine::state::{Reply, State};
+use aegis_updates_core::state_machine::submission::Position;
+
+use super::coverage::Coverage;
+use super::invariants;
+use super::invariants::orders::Orders;
+use super::invariants::scopes;
+use super::invariants::scopes::Look;
+use super::trace::Trace;
+use super::world::log::{Entry, Payload};
+use super::world::truth::Truth;
+use crate::rules::{i02, i08, i14};
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Violation {
+    pub invariant: &'static str,
+    pub detail: String,
+}
+
+/// One applied entry, as the invariants judge it.
+pub struct Step<'a> {
+    pub now_ms: u64,
+    pub appended_ms: u64,
+    pub actor: &'a Principal,
+    pub command: &'a Command,
+    /// The state before, for what is judged by it.
+    pub before: Option<&'a State>,
+    pub after: &'a State,
+    pub result: &'a Result<Reply, Refusal>,
+    pub facts: &'a [Record],
+    pub times: &'a Times,
+}
+
+impl Step<'_> {
+    /// Of a person, the id of their token.
+    pub fn by(&self) -> String {
+        match self.actor {
+            Principal::Token { id, .. } => id.clone(),
+            other => other.to_string(),
+        }
+    }
+
+    /// An accepted grant that does not lead back, and its plan as it was before.
+    pub fn forward_grant(&self) -> Option<(&Grant, &Plan)> {
+        let (Command::Grant(grant), Ok(_)) = (self.command, self.result) else {
+            return None;
+        };
+        let plan = self.before?.plans.get(&grant.plan)?;
+        (grant.purpose == Purpose::Update && plan.takes_back.is_none()).then_some((grant, plan))
+    }
+}
+
+/// When, in real time, things of the log last moved.
+#[derive(Debug, Default)]
+pub struct Times {
+    /// When a plan's `progressed_run_ms` last changed, and to what.
+    pub progressed: BTreeMap<PlanId, (u64, u64)>,
+    /// When a node's `since_run_ms` last changed, and to what.
+    pub since: BTreeMap<(PlanId, NodeName), (u64, u64)>,
+    /// What a node had said that it goes back to when its drain permit of a plan was accepted.
+    pub went_from: BTreeMap<(PlanId, NodeName), Digest>,
+    /// When the newest entry that somebody proposed was appended.
+    pub appended_ms: u64,
+    /// The longest that a tick took lately, from append until its leader knew it committed, and when that was.
+    pub tick: (u64, u64),
+    /// The longest time that voters had no quorum, of those that ended lately.
+    pub gap_ms: u64,
+    /// When the newest entry was committed, and the longest time without one lately, while a plan was live.
+    pub committed_ms: u64,
+    pub silence: (u64, u64),
+    /// The furthest that the wall clocks of a majority had come when a leader appended.
+    pub wall_bound_ms: u64,
+}
+
+/// A loss is judged by the next entries, a few ticks later at most.
+const LATELY_MS: u64 = 10_000;
+
+impl Times {
+    pub const fn tick_ms(&self) -> u64 {
+        self.tick.0
+    }
+
+    pub fn tick_took(&mut self, took_ms: u64, now_ms: u64) {
+        let (longest_ms, end_ms) = self.tick;
+        if now_ms - end_ms > LATELY_MS || took_ms > longest_ms {
+            self.tick = (took_ms, now_ms);
+        }
+    }
+
+    fn commits(&mut self, now_ms: u64, plan_was_live: bool) {
+        let silent_ms = now_ms - self.committed_ms;
+        let (longest_ms, end_ms) = self.silence;
+        let over = now_ms - end_ms > LATELY_MS;
+        if plan_was_live && (over || silent_ms > longest_ms) {
+            self.silence = (silent_ms, now_ms);
+        }
+        self.committed_ms = now_ms;
+    }
+}
+
+pub struct Oracle {
+    pub state: State,
+    pub times: Times,
+    digests: BTreeMap<usize, Digest>,
+    generations: BTreeMap<NodeName, Generation>,
+    violation: Option<Violation>,
+    removed: Vec<MemberId>,
+    written_off: Option<MemberId>,
+    plan_ended: Option<PlanId>,
+    pub journal: Vec<Record>,
+    /// Nodes that an earlier plan left out of service, when the newest began.
+    pub left_out: BTreeSet<NodeName>,
+    pub orders: Orders,
+    looks: [Option<(BTreeSet<NodeName>, Look)>; 2],
+}
+
+impl Oracle {
+    pub fn new() -> Self {
+        Self {
+            state: State::default(),
+            times: Times::default(),
+            digests: BTreeMap::new(),
+            generations: BTreeMap::new(),
+            violation: None,
+            removed: Vec::new(),
+            written_off: None,
+            plan_ended: None,
+            journal: Vec::new(),
+            left_out: BTreeSet::new(),
+            orders: Orders::default(),
+            looks: [None, None],
+        }
+    }
+
+    pub fn violation(&self) -> Option<&Violation> {
+        self.violation.as_ref()
+    }
+
+    pub fn is_broken(&self) -> bool {
+        self.violation.is_some()
+    }
+
+    /// The first violation counts; what follows from it is noise.
+    pub fn broken(&mut self, invariant: &'static str, detail: String) {
+        self.violation
+            .get_or_insert(Violation { invariant, detail });
+    }
+
+    /// Applies one entry; a refusal that its sender should hear comes back.
+    pub fn sees(
+        &mut self,
+        now_ms: u64,
+        position: Position,
+        entry: &Entry,
+        coverage: &mut Coverage,
+        trace: &mut Trace,
+    ) -> Option<(MemberId, Input)> {
+        let submission = match &entry.payload {
+            Payload::Blank => {
+                apply_first_of_term(&mut self.state, position);
+                return None;
+            }
+            Payload::Membership {
+                voters,
+                members,
+                joint,
+            } => {
+                apply_membership(&mut self.state, position, voters, members, *joint);
+                return None;
+            }
+            Payload::Submission(submission) => submission,
+        };
+        let command = &submission.command;
+        let keeps = is_judged_by_before(command) || submission_actor(&submission.actor).is_none();
+        let before = keeps.then(|| self.state.clone());
+        self.times.commits(now_ms, self.state.live_plan().is_some());
+        let Outcome { result, facts } = apply(&mut self.state, position, submission);
+        self.note_begin(&facts);
+        note(&mut self.times, &self.state, now_ms);
+        coverage.count(command, &result, &facts);
+        say(trace, now_ms, position, command, &result, &facts);
+        let step = Step {
+            now_ms,
+            appended_ms: entry.appended_ms,
+            actor: &submission.actor,
+            command,
+            before: before.as_ref(),
+            after: &self.state,
+            result: &result,
+            facts: &facts,
+            times: &self.times,
+        };
+        let broken = invariants::judge(&step, &mut self.orders)
+            .or_else(|| of_the_machine(&self.state, &result, self.left_out.len()));
+        self.times.appended_ms = entry.appended_ms;
+        if matches!(command, Command::Tick(_)) {
+            self.times.tick_took(now_ms - entry.appended_ms, now_ms);
+        }
+        if let Some((invariant, detail)) = broken {
+            let told = format!("entry {} {}: {detail}", position.index, command.name());
+            self.broken(invariant, told);
+        }
+        let nodes = self.state.nodes.iter();
+        let nodes = nodes.map(|(name, node)| (name, node.generation));
+        if let Err(detail) = i08::grow(&mut self.generations, nodes) {
+            self.broken("I8", detail);
+        }
+        if !(matches!(command, Command::Tick(_)) && facts.is_empty()) {
+            self.note_standings(coverage);
+        }
+        self.note_ends(&facts, before.as_ref());
+        self.journal.extend(facts);
+        refused(submission_actor(&submission.actor), command, &result)
+    }
+
+    /// Of the whole cluster as a scope, and of its first half.
+    fn note_standings(&mut self, coverage: &mut Coverage) {
+        let names = self.state.nodes.keys();
+        let (all, half) = (names.clone(), names.take(self.state.nodes.len() / 2));
+        let scopes: [BTreeSet<NodeName>; 2] = [all.cloned().collect(), half.cloned().collect()];
+        for (at, nodes) in scopes.into_iter().enumerate() {
+            let now = Look::at(&self.state, &nodes);
+            let before = self.looks[at].replace((nodes.clone(), now));
+            // With other nodes it is another scope.
+            let Some((_, before)) = before.filter(|(of, was)| *of == nodes && *was != now) else {
+                continue;
+            };
+            match (
+                scopes::transition(&before, &now),
+                scopes::product(&before, &now),
+            ) {
+                (Ok(edge), Ok(edges)) => {
+                    for edge in edge.into_iter().chain(edges) {
+                        *coverage.scope_edges.entry(edge).or_default() += 1;
+                    }
+                }
+                (Err(detail), _) | (_, Err(detail)) => self.broken("scope", detail),
+            }
+        }
+    }
+
+    fn note_begin(&mut self, facts: &[Record]) {
+        let begins = |record: &Record| matches!(&record.fact, Fact::PlanStatus { from, .. } if from == "Pending");
+        if facts.iter().any(begins) {
+            let out = self.state.nodes.values().filter(|node| node.slot.is_some());
+            self.left_out = out.map(|node| node.name.clone()).collect();
+        }
+    }
+
+    fn note_ends(&mut self, facts: &[Record], before: Option<&State>) {
+        for record in facts {
+            match &record.fact {
+                Fact::NodeRemoved { node } => {
+                    let gone = before
+                        .and_then(|state| state.nodes.get(node))
+                        .map(|node| node.member);
+                    self.removed.extend(gone);
+                }
+                Fact::SlotFreed { node, how } if how.contains("operator") => {
+                    self.written_off = self.state.nodes.get(node).map(|node| node.member);
+                }
+                Fact::PlanStatus { plan, to, .. }
+                    if ["Completed", "Failed", "RolledBack", "Cancelled"]
+                        .contains(&to.as_str()) =>
+                {
+                    self.plan_ended = Some(*plan);
+                }
+                _ => {}
+            }
+        }
+    }
+
+    pub fn removed_members(&mut self) -> Vec<MemberId> {
+        std::mem::take(&mut self.removed)
+    }
+
+    pub fn take_written_off(&mut self) -> Option<MemberId> {
+        self.written_off.take()
+    }
+
+    pub fn plan_ended(&mut self) -> Option<PlanId> {
+        std::mem::take(&mut self.plan_ended)
+    }
+
+    /// I14: a member's digest at an index, against every other's.
+    pub fn compare(&mut self, member: MemberId, index: usize, digest: Result<Digest, String>) {
+        match digest {
+            Err(error) => self.broken("I14", format!("member {member} at {index}: {error}")),
+            Ok(digest) => {
+                let known = *self.digests.entry(index).or_insert(digest);
+                if let Err(detail) = i14::judge(member, index, known, digest) {
+                    self.broken("I14", detail);
+                }
+            }
+        }
+    }
+
+    pub fn down_by_plan(&mut self, truth: &Truth, allowed: usize) {
+        if let Err(detail) = i02::judge(&truth.down_most, allowed) {
+            self.broken("I2", detail);
+        }
+    }
+
+    /// I22: a permit was appended by a leader whose quorum last answered this long ago.
+    pub fn permit_appended(&mut self, quorum_age_ms: u64) {
+        if let Err(detail) = invariants::i22::quorum_behind(quorum_age_ms) {
+            self.broken("I22", detail);
+        }
+    }
+
+    pub fn take_wrongs(&mut self, truth: &mut Truth) {
+        for (invariant, detail) in truth.wrong.drain(..) {
+            self.broken(invariant, detail);
+        }
+    }
+}
+
+/// What the machine says of itself: its own check, and edges that it thinks impossible. So many nodes were out of service
+/// before the plan, which may be there to mend them.
+fn of_the_machine(
+    state: &State,
+    result: &Result<Reply, Refusal>,
+    left_out: usize,
+) -> Option<(&'static str, String)> {
+    if let Err(Refusal::Internal { detail }) = result {
+        return Some(("internal", detail.clone()));
+    }
+    let is_inherited =
+        |found: &Found| matches!(found, Found::OverBudget { held, .. } if *held <= left_out);
+    let first = check(state)
+        .into_iter()
+        .find(|found| !is_inherited(found))?;
+    Some(("check", first.to_string()))
+}
+
+fn note(times: &mut Times, state: &State, now_ms: u64) {
+    for plan in state.plans.values().filter(|plan| !plan.status.is_final()) {
+        let progressed = times
+            .progressed
+            .entry(plan.id)
+            .or_insert((now_ms, plan.progressed_run_ms));
+        if progressed.1 != plan.progressed_run_ms {
+            *progressed = (now_ms, plan.progressed_run_ms);
+        }
+        for (name, node) in &plan.nodes {
+            let since = times
+                .since
+                .entry((plan.id, name.clone()))
+                .or_insert((now_ms, node.since_run_ms));
+            if since.1 != node.since_run_ms {
+                *since = (now_ms, node.since_run_ms);
+            }
+            if let Some(target) = node.rollback_target.as_ref().filter(|_| node.permitted) {
+                let went_from = &mut times.went_from;
+                let key = (plan.id, name.clone());
+                went_from.entry(key).or_insert(target.digest);
+            }
+        }
+    }
+}
+
+fn submission_actor(actor: &Principal) -> Option<MemberId> {
+    match actor {
+        Principal::Member { member } => Some(*member),
+        _ => None,
+    }
+}
+
+fn refused(
+    actor: Option<MemberId>,
+    command: &Command,
+    result: &Result<Reply, Refusal>,
+) -> Option<(MemberId, Input)> {
+    let refusal = result.as_ref().err()?;
+    let input = match command {
+        // As the member's own link: a report before the term's first word is sent again.
+        // Somebody else's word, of which this member's host knows nothing.
+        _ if matches!(refusal, Refusal::ForeignReport { .. }) => return None,
+        Command::Observe(_) if *refusal == Refusal::TermNotOpen => return None,
+        Command::Observe(observation) => Input::ReportRefused {
+            sequence: observation.sequence,
+        },
+        Command::AcceptPermit(AcceptPermit { permit, .. }) => Input::PermitRefused {
+            permit: permit.clone(),
+            reason: refusal.code().to_owned(),
+        },
+        _ => return None,
+    };
+    Some((actor?, input))
+}
+
+fn say(
+    trace: &mut Trace,
+    now_ms: u64,
+    position: Position,
+    command: &Command,
+    result: &Result<Reply, Refusal>,
+    facts: &[Record],
+) {
+    if matches!(command, Command::Tick(_)) && facts.is_empty() {
+        return;
+    }
+    let Position {
+        index,
+        term,
+        leader,
+    } = position;
+    match result {
+        Ok(_) => trace.say(
+            now_ms,
+            format_args!("{index}@{term}/{leader} {}", command.name()),
+        ),
+        Err(refusal) => trace.say(
+            now_ms,
+            format_args!(
+                "{index}@{term}/{leader} {} REFUSED {refusal:?}",
+                command.name()
+            ),
+        ),
+    }
+    for record in facts {
+        match &record.fact {
+            Fact::Granted {
+                plan,
+                node,
+                generation,
+                goal,
+                first,
+                ..
+            } => trace.say(
+                now_ms,
+                format_args!("    taken {node} {goal} {generation} of {plan} first={first}"),
+            ),
+            other => trace.say(now_ms, format_args!("    {other:?}")),
+        }
+    }
+}
+
+/// Of what members say. What people say always is.
+const fn is_judged_by_before(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::Grant(_)
+            | Command::AcceptPermit(_)
+            | Command::RevertNode(_)
+            | Command::FailNode(_)
+            | Command::CloseMembership(_)
+    )
+}

@@ -1,0 +1,202 @@
+//! People with keys: they approve plans, in their scopes and outside of them, and replace an administrator who objects.
+
+use aegis_updates_core::access::principal::Role;
+use aegis_updates_core::access::token::Permission;
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::ids::NodeName;
+use aegis_updates_core::plans::approval::statement;
+use aegis_updates_core::plans::plan::{Plan, Status};
+use aegis_updates_core::scopes::RollbackPreference::{Automatic, Manual};
+use aegis_updates_core::scopes::Scope;
+use aegis_updates_core::state_machine::commands::plan::edit_plan::Source;
+use aegis_updates_core::state_machine::commands::{
+    ApprovePlan, ChangeSettings, Command, CreateToken, DropScope, EditPlan, HoldRolls, KeepScope,
+    ReplaceAdmin, RevokeToken, RotateToken,
+};
+
+use super::{World, keys};
+
+pub const APPROVER: &str = "approver";
+/// The administrator who is to go, whom she brings in, and who takes her place.
+const OLD: &str = "olga";
+const FRIEND: &str = "fred";
+const NEW: &str = "nina";
+const SCRIPT: &str = "script";
+/// The operator makes the plans, and has a key too.
+const SIGNERS: [&str; 6] = ["ann", "bob", "eve", "operator", OLD, FRIEND];
+const TTL_MS: u64 = 86_400_000;
+
+impl World {
+    pub fn approvers_act(&mut self) {
+        let state = &self.oracle.state;
+        if !state.tokens.contains_key(&NEW.to_owned()) {
+            return self.bring_people_in();
+        }
+        let waits = |plan: &&Plan| plan.status == Status::Pending;
+        let pending = state.plans.open().rfind(waits).cloned();
+        if let Some(plan) = pending {
+            if self.chance.percent(10) {
+                return self.choose_another_file(&plan);
+            }
+            for who in SIGNERS {
+                if self.chance.percent(50) {
+                    self.approve(who, &plan);
+                }
+            }
+        }
+        match self.chance.between(0, 99) {
+            0..=9 => self.keep_scopes(),
+            10..=15 => {
+                let name = scope_name(self.chance.between(0, 1) as usize);
+                self.says("drop a scope", DropScope { name }.into());
+            }
+            16..=21 => {
+                let count = self.chance.between(0, 3) as usize;
+                self.need_approvals(count);
+            }
+            22..=25 => {
+                let id = "ann".to_owned();
+                self.says_as(OLD, Role::Admin, "object", RevokeToken { id }.into());
+            }
+            26..=33 => self.replace_admin(),
+            34..=49 => self.rotate(),
+            _ => {}
+        }
+    }
+
+    /// In somebody else's plan, and says yes to it at once.
+    fn choose_another_file(&mut self, plan: &Plan) {
+        let Some(mut release) = plan.release.clone() else {
+            return;
+        };
+        release.sha256 = Digest::of(&self.now.to_be_bytes());
+        let edit = EditPlan {
+            plan: plan.id,
+            deadlines: plan.strategy.deadlines.clone(),
+            source: Some(Source {
+                url: release.url.clone(),
+                sha256: release.sha256,
+            }),
+            revision: Some(plan.revision),
+        };
+        self.says_as("bob", Role::Admin, "choose another file", edit.into());
+        let edited = Plan {
+            revision: plan.revision + 1,
+            release: Some(release),
+            ..plan.clone()
+        };
+        self.approve("bob", &edited);
+    }
+
+    /// Her own token, a script's, or one that is not hers to touch. None that has run out: it would count again, and
+    /// the model does not know how long ago its maker was.
+    fn rotate(&mut self) {
+        let id = [OLD, SCRIPT, SCRIPT, NEW, "ann"][self.chance.between(0, 4) as usize].to_owned();
+        let state = &self.oracle.state;
+        let token = state.tokens.get(&id);
+        if token.is_some_and(|token| state.head.clock.wall_ms < token.expires_wall_ms) {
+            let (hash, ttl_ms) = (Digest::of(&self.now.to_be_bytes()), TTL_MS);
+            let rotate = RotateToken { id, hash, ttl_ms };
+            self.says_as(OLD, Role::Admin, "rotate a token", rotate.into());
+        }
+    }
+
+    fn bring_people_in(&mut self) {
+        for who in ["ann", "bob", "eve"] {
+            self.says("make an approver", token(who, Role::Approver));
+        }
+        for who in ["operator", OLD, NEW] {
+            self.says("make an administrator", token(who, Role::Admin));
+        }
+        let script = CreateToken {
+            id: SCRIPT.to_owned(),
+            hash: Digest::of(b"secret of a script"),
+            grants: Permission::Role(Role::Operator),
+            ttl_ms: TTL_MS,
+            key: None,
+        };
+        self.says("make a script's token", script.into());
+        let friend = token(FRIEND, Role::Approver);
+        self.says_as(OLD, Role::Admin, "bring a friend in", friend);
+        self.keep_scopes();
+    }
+
+    /// The halves that two teams roll, each with nobody, an owner, or several who approve there.
+    fn keep_scopes(&mut self) {
+        let nodes: Vec<NodeName> = self.oracle.state.nodes.keys().cloned().collect();
+        let halves: [&[NodeName]; 2] = nodes.split_at(nodes.len() / 2).into();
+        for (number, nodes) in halves.into_iter().enumerate() {
+            let takes_part = |who: &&str| *who != "eve" && self.chance.percent(20);
+            let approvers = SIGNERS.into_iter().filter(takes_part).map(str::to_owned);
+            let scope = Scope {
+                name: scope_name(number),
+                nodes: nodes.iter().cloned().collect(),
+                approvers: approvers.collect(),
+                rollback: [None, Some(Automatic), Some(Manual)][self.chance.between(0, 2) as usize],
+            };
+            self.says("keep a scope", KeepScope { scope }.into());
+        }
+    }
+
+    /// What she sent meanwhile was let in by a member that had not heard of it yet.
+    fn replace_admin(&mut self) {
+        let text = keys::replacement(&self.oracle.state, OLD, NEW);
+        let signers = SIGNERS.into_iter().filter(|_| self.chance.percent(70));
+        let replace = ReplaceAdmin {
+            old: OLD.to_owned(),
+            new: NEW.to_owned(),
+            at_epoch: None,
+            signatures: signers.map(|who| keys::signature(who, &text)).collect(),
+        };
+        self.says("replace an administrator", replace.into());
+        let hold = HoldRolls { ttl_ms: 1_000 };
+        self.says_as(OLD, Role::Admin, "object", hold.into());
+    }
+
+    pub fn ask_for_approvals(&mut self) {
+        self.says("make an approver", token(APPROVER, Role::Approver));
+        self.need_approvals(1);
+    }
+
+    pub fn need_approvals(&mut self, count: usize) {
+        let settings = ChangeSettings {
+            approvals: Some(count),
+            ..ChangeSettings::default()
+        };
+        self.says("ask for approvals", Command::ChangeSettings(settings));
+    }
+
+    pub fn approve(&mut self, who: &str, plan: &Plan) {
+        let cluster = self.oracle.state.head.cluster.as_ref();
+        let (Some(cluster), Some(release)) = (cluster, &plan.release) else {
+            return;
+        };
+        let text = statement(
+            &cluster.id,
+            plan.id,
+            plan.revision,
+            release,
+            plan.data.as_ref(),
+        );
+        let approve = ApprovePlan {
+            plan: plan.id,
+            revision: plan.revision,
+            signature: keys::signature(who, &text),
+        };
+        self.says_as(who, Role::Approver, "approve", approve.into());
+    }
+}
+
+fn token(who: &str, role: Role) -> Command {
+    Command::CreateToken(CreateToken {
+        id: who.to_owned(),
+        hash: Digest::of(format!("secret of {who}").as_bytes()),
+        grants: Permission::Role(role),
+        ttl_ms: TTL_MS,
+        key: Some(keys::public(who)),
+    })
+}
+
+fn scope_name(number: usize) -> NodeName {
+    ["east", "west"][number].parse().unwrap()
+}

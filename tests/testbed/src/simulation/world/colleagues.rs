@@ -1,0 +1,149 @@
+//! The operator's colleagues: they hold rolls, label nodes, override gates, preview plans and give snapshots up. Each seed has only
+//! some of them, so that most plans still get to their end.
+
+use aegis_updates_core::access::principal::Role;
+use aegis_updates_core::base::ids::{NodeName, PlanId, SnapshotId};
+use aegis_updates_core::plans::gates::Gate;
+use aegis_updates_core::plans::plan::{Plan, Status};
+use aegis_updates_core::state_machine::commands::{
+    AbortSnapshot, Command, DropScope, HoldRolls, LabelNode, OverrideGate, ProposeSnapshot,
+    ReleaseHold,
+};
+use aegis_updates_core::state_machine::preconditions::basis;
+
+use super::{Event, World};
+use crate::simulation::invariants::{holds, overrides, previews};
+use crate::simulation::setting::Colleague;
+
+impl World {
+    pub fn colleagues_act(&mut self) {
+        let gap = self.chance.between(500, 4_000);
+        self.at_time(self.now + gap, Event::Colleagues);
+        if self.now >= self.setting.faults_end_ms {
+            return self.clear_the_way();
+        }
+        for colleague in self.setting.colleagues.clone() {
+            match colleague {
+                Colleague::Holds => self.hold(),
+                Colleague::Overrides => self.override_a_gate(),
+                Colleague::Previews => self.preview(),
+                Colleague::Snapshots => self.give_a_snapshot_up(),
+                Colleague::Approvers => self.approvers_act(),
+                Colleague::Caches => self.use_caches(),
+                Colleague::Intruder => self.intrude(),
+            }
+        }
+    }
+
+    /// Nobody is left who would wait for tomorrow's window, or approve. And a hold may never end by itself: after
+    /// clocks were years ahead, the log's wall time stands.
+    fn clear_the_way(&mut self) {
+        let state = &self.oracle.state;
+        let mut words: Vec<Command> = Vec::new();
+        if holds::standing(&self.oracle.orders, state.head.clock.wall_ms).is_some() {
+            words.push(
+                ReleaseHold {
+                    all: true,
+                    of: None,
+                }
+                .into(),
+            );
+        }
+        let waits = |plan: &&Plan| {
+            plan.strategy.window.is_some() && !plan.overridden.contains(&Gate::Window)
+        };
+        let waiting = state.live_plans().filter(waits);
+        words.extend(waiting.map(|plan| opened(plan.id, Gate::Window, false)));
+        let scopes = state.scopes.keys().cloned();
+        words.extend(scopes.map(|name| DropScope { name }.into()));
+        for command in words {
+            self.says("clear the way", command);
+        }
+    }
+
+    fn hold(&mut self) {
+        let who = ["hanna", "hugo"][self.chance.between(0, 1) as usize];
+        let (ttl_ms, all) = (self.chance.between(2, 30) * 1_000, self.chance.percent(30));
+        match self.chance.between(0, 99) {
+            0..=9 => self.says_as(who, Role::Operator, "hold", HoldRolls { ttl_ms }.into()),
+            drawn @ 10..=24 => {
+                let of = (drawn > 20 && !all).then(|| "hugo".to_owned());
+                self.says_as(
+                    who,
+                    Role::Operator,
+                    "let go",
+                    ReleaseHold { all, of }.into(),
+                );
+            }
+            25..=39 => self.label(who),
+            _ => {}
+        }
+    }
+
+    fn label(&mut self, who: &str) {
+        let nodes: Vec<NodeName> = self.oracle.state.nodes.keys().cloned().collect();
+        let Some(node) = self.chance.pick(&nodes).cloned() else {
+            return;
+        };
+        let [set, value, remove] = [(); 3].map(|()| self.chance.between(0, 3));
+        let label = LabelNode {
+            node,
+            set: vec![format!("key-{set}={value}").parse().unwrap()],
+            remove: vec![format!("key-{remove}").parse().unwrap()],
+        };
+        self.says_as(who, Role::Operator, "label", label.into());
+    }
+
+    fn override_a_gate(&mut self) {
+        let open = self.oracle.state.plans.open();
+        let open: Vec<PlanId> = open.map(|plan| plan.id).collect();
+        let gates: &[Gate] = match self.chance.between(0, 9) {
+            0 => &Gate::ALL,
+            1..=3 => &overrides::MAY_OPEN,
+            _ => return,
+        };
+        if let (Some(plan), Some(gate)) = (self.chance.pick(&open), self.chance.pick(gates)) {
+            let withdrawn = self.chance.percent(30);
+            self.says("override", opened(*plan, *gate, withdrawn));
+        }
+    }
+
+    /// Of each plan that waits, once. It may be long until the operator executes it on that.
+    fn preview(&mut self) {
+        let state = &self.oracle.state;
+        let waits = |plan: &&Plan| plan.status == Status::Pending;
+        for plan in state.plans.open().filter(waits) {
+            let digest = basis(state, plan.asked_nodes.as_ref());
+            if let Some(digest) = digest.filter(|_| !self.previewed.contains_key(&plan.id)) {
+                self.previewed.insert(plan.id, (plan.revision, digest));
+                let seen = previews::picture(state, plan.id);
+                self.oracle.orders.previews.insert(digest, seen);
+            }
+        }
+        if state.plans.open().count() == 1 && state.plans.len() == 1 && self.chance.percent(20) {
+            self.create("prepare the next plan", 1);
+        }
+    }
+
+    /// Also one whose fence has just gone up.
+    fn give_a_snapshot_up(&mut self) {
+        let state = &self.oracle.state;
+        let mut open = state.snapshots.open().next().map(|snapshot| snapshot.id);
+        if open.is_none() && self.chance.percent(15) {
+            let next = SnapshotId(state.head.next_snapshot + 1);
+            open = Some(next);
+            self.says("propose a snapshot", ProposeSnapshot::default().into());
+        }
+        if let Some(snapshot) = open.filter(|_| self.chance.percent(40)) {
+            self.says("give a snapshot up", AbortSnapshot { snapshot }.into());
+        }
+    }
+}
+
+fn opened(plan: PlanId, gate: Gate, withdrawn: bool) -> Command {
+    Command::OverrideGate(OverrideGate {
+        plan,
+        gate,
+        withdrawn,
+    })
+}

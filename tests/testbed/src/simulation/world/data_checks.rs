@@ -1,0 +1,72 @@
+//! The data invariant: a plan never returns a restarted node to rotation before its data is
+//! compared and its stored writes are replayed, and never stops a database that it has not protected.
+
+use aegis_updates_core::base::ids::MemberId;
+use aegis_updates_core::host_machine::{
+    DataEffect, DataOutcome, Failure, FailureKind, Gave, Protection,
+};
+use aegis_updates_core::plans::progress::Step;
+
+use super::World;
+use super::host::DataChecks;
+
+impl World {
+    pub(super) fn data_effect(
+        &mut self,
+        id: MemberId,
+        effect: &DataEffect,
+    ) -> Result<Gave, Failure> {
+        let host = &mut self.member_mut(id).host;
+        let mut outcome = DataOutcome::default();
+        match effect {
+            DataEffect::Rehearse(_) => {}
+            DataEffect::Protect(_) => {
+                host.data_checks = DataChecks {
+                    holds_writes: true,
+                    is_unverified: true,
+                };
+                outcome.protection = Protection {
+                    compares: true,
+                    stays_down: false,
+                    holds_writes: true,
+                };
+            }
+            DataEffect::Compare | DataEffect::Replay if host.process.is_none() => {
+                return Err(Failure::new(FailureKind::Passing, "the database is down"));
+            }
+            DataEffect::Compare => host.data_checks.is_unverified = false,
+            DataEffect::Replay => host.data_checks.holds_writes = false,
+        }
+        Ok(Gave::Data(outcome))
+    }
+
+    /// Called when a database is stopped, and when a node's readiness changes.
+    pub(super) fn judge_data(&mut self, id: MemberId, is_stop: bool) {
+        let member = self.member(id);
+        let ledger = &member.agent.disk;
+        let is_checked = ledger
+            .work
+            .as_ref()
+            .is_some_and(|work| work.intent.data.is_some());
+        let checks = &member.host.data_checks;
+        let violation = match ledger
+            .step()
+            .filter(|_| is_checked && ledger.alone.is_none())
+        {
+            Some(Step::Restarting) if is_stop && !checks.holds_writes => {
+                Some("is stopped while no writes are stored")
+            }
+            Some(Step::Verifying | Step::Rejoining | Step::Soaking)
+                if !is_stop && member.host.ready && *checks != DataChecks::default() =>
+            {
+                Some("returns to rotation before its data is compared and its writes are replayed")
+            }
+            _ => None,
+        };
+        self.truth.judged(
+            "data",
+            id,
+            violation.map_or(Ok(()), |what| Err(what.to_owned())),
+        );
+    }
+}

@@ -1,0 +1,294 @@
+//! A model of one machine: the files that matter, the database process, and what a release does when it
+//! runs. Knows nothing of plans or of the log.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::ids::PlanId;
+use aegis_updates_core::host_machine::{DataCopy, With};
+use aegis_updates_core::plans::spec::Binary;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Behaviour {
+    Good,
+    NeverHealthy,
+    CrashesAtStart,
+    /// Healthy at first; the process ends this long after its start.
+    DiesAfter {
+        ms: u64,
+    },
+    WrongVersion,
+    /// Two thirds healthy, one third not, in turns.
+    Flapping {
+        period_ms: u64,
+    },
+    Slow {
+        ms: u64,
+    },
+}
+
+/// What a good release needs to answer its first health check.
+const WARM_UP_MS: u64 = 300;
+const CRASH_MS: u64 = 100;
+
+#[derive(Debug, Clone)]
+pub struct Release {
+    pub binary: Binary,
+    /// In which form it writes its data. It reads older ones.
+    pub form: u8,
+    pub usual: Behaviour,
+    /// Where it behaves otherwise: by the host's number.
+    pub on: BTreeMap<usize, Behaviour>,
+}
+
+impl Release {
+    pub fn behaviour(&self, host: usize) -> Behaviour {
+        self.on.get(&host).copied().unwrap_or(self.usual)
+    }
+}
+
+/// Every release that exists in this world, by digest.
+pub type Shelf = BTreeMap<Digest, Release>;
+
+#[derive(Debug, Clone)]
+pub struct Process {
+    /// Its number on this host; never used twice.
+    pub run: u64,
+    pub digest: Digest,
+    pub version: String,
+    pub behaviour: Behaviour,
+    pub started_ms: u64,
+    pub stopping: bool,
+    /// A fault of the machine, not of the release.
+    pub sick_until_ms: u64,
+}
+
+impl Process {
+    pub fn is_healthy(&self, now_ms: u64) -> bool {
+        let age = now_ms.saturating_sub(self.started_ms);
+        if now_ms < self.sick_until_ms || self.stopping || age < WARM_UP_MS {
+            return false;
+        }
+        match self.behaviour {
+            Behaviour::Good | Behaviour::DiesAfter { .. } | Behaviour::WrongVersion => true,
+            Behaviour::NeverHealthy | Behaviour::CrashesAtStart => false,
+            Behaviour::Flapping { period_ms } => (age / period_ms) % 3 != 2,
+            Behaviour::Slow { ms } => age >= ms,
+        }
+    }
+
+    /// It does not end, or turn ill, by itself.
+    pub const fn stays(&self) -> bool {
+        matches!(
+            self.behaviour,
+            Behaviour::Good | Behaviour::WrongVersion | Behaviour::Slow { .. }
+        )
+    }
+
+    pub const fn flaps(&self) -> bool {
+        matches!(self.behaviour, Behaviour::Flapping { .. })
+    }
+
+    /// Some starts are heard by their peers later than they serve.
+    const fn shy_ms(&self) -> u64 {
+        if self.run % 4 == 3 { 3_000 } else { 0 }
+    }
+
+    pub fn dies_at_ms(&self) -> Option<u64> {
+        match self.behaviour {
+            Behaviour::CrashesAtStart => Some(self.started_ms + CRASH_MS),
+            Behaviour::DiesAfter { ms } => Some(self.started_ms + ms),
+            _ => None,
+        }
+    }
+
+    pub fn says_version(&self) -> String {
+        match self.behaviour {
+            Behaviour::WrongVersion => "0.0.1".to_owned(),
+            _ => self.version.clone(),
+        }
+    }
+}
+
+/// The data as a program left them.
+#[derive(Debug, Clone)]
+pub struct Copied {
+    plan: PlanId,
+    pub of: Digest,
+    form: u8,
+    writes: u64,
+}
+
+#[derive(Debug, Clone)]
+pub struct Host {
+    pub number: usize,
+    /// The file at the install path.
+    pub installed: Option<Digest>,
+    /// It cannot be started.
+    pub locked: bool,
+    /// The new file beside the install path.
+    pub aside: Option<Digest>,
+    pub staged: BTreeSet<Digest>,
+    /// What arrived as these was something else.
+    pub broken: BTreeSet<Digest>,
+    pub backups: BTreeSet<Digest>,
+    /// The form of the data, and how many acknowledged writes they hold.
+    pub form: u8,
+    pub writes: u64,
+    pub copies: Vec<Copied>,
+    pub data_checks: DataChecks,
+    pub process: Option<Process>,
+    /// What `/ready` says to balancers.
+    pub ready: bool,
+    /// What the adapter told the database.
+    pub drained: bool,
+    /// The supervisor keeps the database running.
+    pub kept_running: bool,
+    pub runs: u64,
+    /// When the database ended with nobody asking for it, and which release it was.
+    pub crashes: Vec<(u64, Digest)>,
+}
+
+/// What the data effects have done on a host. Like their files, it survives a crash.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct DataChecks {
+    pub holds_writes: bool,
+    pub is_unverified: bool,
+}
+
+impl Host {
+    pub fn new(number: usize, first: Digest) -> Self {
+        Self {
+            number,
+            installed: Some(first),
+            locked: false,
+            aside: None,
+            staged: BTreeSet::new(),
+            broken: BTreeSet::new(),
+            backups: BTreeSet::new(),
+            form: 0,
+            writes: 0,
+            copies: Vec::new(),
+            data_checks: Default::default(),
+            process: None,
+            ready: true,
+            drained: false,
+            kept_running: true,
+            runs: 0,
+            crashes: Vec::new(),
+        }
+    }
+
+    /// The process ends now. Gives how long it lived.
+    pub fn ends(&mut self, now_ms: u64) -> u64 {
+        let Some(process) = self.process.take() else {
+            return 0;
+        };
+        if !process.stopping {
+            self.crashes.push((now_ms, process.digest));
+        }
+        now_ms - process.started_ms
+    }
+
+    /// What crashes twice within a minute counts as unhealthy for plans until it has lived for one, also while it
+    /// serves. Its daemon sees a crash a moment later.
+    pub fn is_restless(&self, now_ms: u64) -> bool {
+        const LATELY_MS: u64 = 62_000;
+        let Some(process) = &self.process else {
+            return false;
+        };
+        let own = self.crashes.iter().rev();
+        let mut own = own.filter(|(_, digest)| *digest == process.digest);
+        match (own.next(), own.next()) {
+            (Some((last, _)), Some((before, _))) => {
+                last - before <= LATELY_MS && now_ms - last < LATELY_MS
+            }
+            _ => false,
+        }
+    }
+
+    /// Starts what the install path holds. `None`: there is nothing to start, or it runs already.
+    pub fn start(&mut self, shelf: &Shelf, now_ms: u64) -> Option<&Process> {
+        if self.process.is_some() || self.locked {
+            return None;
+        }
+        let release = shelf.get(&self.installed?)?;
+        self.runs += 1;
+        self.kept_running = true;
+        let behaviour = match release.form < self.form {
+            true => Behaviour::CrashesAtStart,
+            false => release.behaviour(self.number),
+        };
+        self.form = self.form.max(release.form);
+        let process = Process {
+            run: self.runs,
+            digest: release.binary.digest,
+            version: release.binary.version.clone(),
+            behaviour,
+            started_ms: now_ms,
+            stopping: false,
+            sick_until_ms: 0,
+        };
+        Some(self.process.insert(process))
+    }
+
+    /// What is done with the data before a planned start. Gives how many writes are lost by it.
+    pub fn ready_data(&mut self, digest: Digest, with: With, copy: Option<&DataCopy>) -> u64 {
+        if self.process.is_some() {
+            return 0;
+        }
+        match copy {
+            Some(&DataCopy { of, plan, .. }) => {
+                let is_known = |kept: &Copied| kept.plan == plan && kept.of == of;
+                if !self.copies.iter().any(is_known) {
+                    self.copies.retain(|kept| kept.of != of);
+                    let surplus = self.copies.len().saturating_sub(1);
+                    self.copies.drain(..surplus);
+                    let (form, writes) = (self.form, self.writes);
+                    self.copies.push(Copied {
+                        plan,
+                        of,
+                        form,
+                        writes,
+                    });
+                }
+            }
+            None if matches!(with, With::Before { .. }) => {
+                if let Some(at) = self.copies.iter().position(|kept| kept.of == digest) {
+                    let kept = self.copies.remove(at);
+                    self.form = kept.form;
+                    let had = std::mem::replace(&mut self.writes, kept.writes);
+                    return had.saturating_sub(kept.writes);
+                }
+            }
+            None => {}
+        }
+        0
+    }
+
+    pub fn is_healthy(&self, now_ms: u64) -> bool {
+        self.process
+            .as_ref()
+            .is_some_and(|process| process.is_healthy(now_ms))
+    }
+
+    /// Its peers hear of it, too.
+    pub fn is_heard(&self, now_ms: u64) -> bool {
+        let heard = |process: &Process| {
+            process.is_healthy(now_ms) && now_ms >= process.started_ms + process.shy_ms()
+        };
+        self.process.as_ref().is_some_and(heard)
+    }
+
+    /// Takes client traffic: answers, and balancers are told so.
+    pub fn serves(&self, now_ms: u64) -> bool {
+        self.is_healthy(now_ms) && self.ready && !self.drained
+    }
+
+    /// Power off: what is in memory is gone, files stay.
+    pub fn power_off(&mut self) {
+        self.process = None;
+        self.ready = false;
+        self.drained = false;
+    }
+}

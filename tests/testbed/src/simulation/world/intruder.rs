@@ -1,0 +1,78 @@
+//! Somebody who says what only others may say, and somebody who has a password in a URL.
+
+use aegis_updates_core::access::principal::{Principal, Role};
+use aegis_updates_core::plans::spec::{Release, Spec};
+use aegis_updates_core::state_machine::commands::{ChangeSettings, Command};
+
+use super::World;
+use super::log::Payload;
+use crate::simulation::invariants::i23;
+use crate::simulation::invariants::i23::SECRET;
+
+/// So many of the newest entries the intruder has read.
+const READ: usize = 12;
+
+impl World {
+    pub fn intrude(&mut self) {
+        match self.chance.percent(85) {
+            true => self.repeat_anothers_word(),
+            false => self.show_a_secret(),
+        }
+    }
+
+    /// As an administrator, or as a member that it does not belong to.
+    fn repeat_anothers_word(&mut self) {
+        let Some(leader) = self.log.leader.filter(|leader| self.is_awake(*leader)) else {
+            return;
+        };
+        let newest = self.log.len().saturating_sub(READ)..self.log.len();
+        let (_, entry) = self.log.entry(
+            self.chance
+                .between(newest.start as u64, newest.end as u64 - 1) as usize,
+        );
+        let Payload::Submission(said) = &entry.payload else {
+            return;
+        };
+        let owner = match i23::owner(&said.command) {
+            Some(i23::Owner::Leader) => &self.member(leader).name,
+            Some(i23::Owner::Host(node)) => node,
+            None => return,
+        };
+        let others = self.members.iter().filter(|member| member.name != *owner);
+        let mut actors: Vec<Principal> = others
+            .map(|member| Principal::Member { member: member.id })
+            .collect();
+        actors.push(Principal::Token {
+            id: "mallory".to_owned(),
+            role: Role::Admin,
+        });
+        let command = said.command.clone();
+        if let Some(actor) = self.chance.pick(&actors).cloned() {
+            self.append(leader, actor, None, command);
+        }
+    }
+
+    fn show_a_secret(&mut self) {
+        let url = match self.chance.percent(50) {
+            true => format!("http://me:{SECRET}@origin/{{version}}"),
+            false => format!("http://elsewhere/{{version}}?signature={SECRET}"),
+        };
+        let command = match self.chance.percent(50) {
+            true => Command::ChangeSettings(ChangeSettings {
+                release_source: Some(url),
+                ..ChangeSettings::default()
+            }),
+            false => Command::CreatePlan(Spec {
+                release: Some(Release {
+                    url,
+                    ..self.setting.asked[0].clone()
+                }),
+                drain_ms: None,
+                nodes: None,
+                strategy: self.setting.strategy.clone(),
+                data: Default::default(),
+            }),
+        };
+        self.says("show a secret", command);
+    }
+}

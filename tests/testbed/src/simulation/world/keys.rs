@@ -1,0 +1,28 @@
+//! Everybody's key follows from their name, and signs the same text the same way.
+
+use aegis_updates_core::access::replacement::statement;
+use aegis_updates_core::base::base64::Base64;
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::state_machine::state::State;
+use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair as _};
+
+pub fn public(who: &str) -> Base64 {
+    pair(who).public_key().as_ref().to_vec().into()
+}
+
+pub fn signature(who: &str, text: &str) -> Base64 {
+    pair(who).sign(text.as_bytes()).as_ref().to_vec().into()
+}
+
+/// What is signed to replace an administrator at once.
+pub fn replacement(state: &State, old: &str, new: &str) -> String {
+    let cluster = state.head.cluster.as_ref();
+    let cluster = cluster.map_or("", |cluster| &cluster.id);
+    statement(cluster, old, new, state.head.admins_replaced, None)
+}
+
+fn pair(who: &str) -> Ed25519KeyPair {
+    // Any 32 bytes are one.
+    Ed25519KeyPair::from_seed_unchecked(Digest::of(who.as_bytes()).as_bytes())
+        .unwrap_or_else(|_| unreachable!("it is a key"))
+}

@@ -1,0 +1,393 @@
+//! A person at the keyboard: starts the plans, and now and then steers. Sees what a status page shows.
+
+use aegis_updates_core::access::principal::{Principal, Role};
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::ids::{MemberId, NodeName, PlanId};
+use aegis_updates_core::base::limits::RECONNECT_GRACE;
+use aegis_updates_core::plans::deadlines::Deadlines;
+use aegis_updates_core::plans::plan::{Direction, Plan, Status};
+use aegis_updates_core::plans::progress;
+use aegis_updates_core::plans::spec::Spec;
+use aegis_updates_core::plans::strategy::Strategy;
+use aegis_updates_core::state_machine::commands::plan::edit_plan::Source;
+use aegis_updates_core::state_machine::commands::plan::roll_back_plan::newest_update;
+use aegis_updates_core::state_machine::commands::{
+    CancelPlan, Change, Command, EditPlan, ExecutePlan, LiftQuarantine, OpenMembership, PausePlan,
+    QuarantineRelease, ReleaseSlot, RestoreBackups, ResumePlan, RetryNode, RollBackPlan, SkipNode,
+    UndrainNode,
+};
+
+use super::{Event, World};
+
+impl World {
+    pub fn operator(&mut self) {
+        if self.now < self.setting.faults_end_ms {
+            let gap = self.random.between(500, 6_000);
+            self.at_time(self.now + gap, Event::Operator);
+            self.others_act();
+            self.act_as_operator();
+        }
+    }
+
+    fn act_as_operator(&mut self) {
+        let state = &self.oracle.state;
+        if let Some(plan) = state.live_plan().cloned() {
+            return self.steer(&plan);
+        }
+        if let Some(pending) = state
+            .plans
+            .values()
+            .rfind(|plan| plan.status == Status::Pending)
+        {
+            let plan = pending.id;
+            let (revision, basis) = self.previewed.remove(&plan).unzip();
+            let revision = revision.or(Some(pending.revision));
+            if self.setting.operator_acts && self.random.percent(3) {
+                return self.says("cancel", Command::CancelPlan(CancelPlan { plan }));
+            }
+            return self.says(
+                "execute",
+                Command::ExecutePlan(ExecutePlan {
+                    plan,
+                    revision,
+                    basis,
+                }),
+            );
+        }
+        let made = state.plans.len();
+        let last = state
+            .plans
+            .values()
+            .next_back()
+            .map(|plan| (plan.id, plan.status.clone()));
+        let backed_up = newest_update(state).filter(|plan| plan.strategy.snapshot);
+        if let Some(plan) = backed_up.map(|plan| plan.id)
+            && self.setting.operator_acts
+            && self.random.percent(40)
+        {
+            return self.says("restore", RestoreBackups { plan }.into());
+        }
+        if let Some((plan, status)) = last
+            && matches!(status, Status::Completed | Status::Failed)
+            && self.setting.operator_acts
+            && self.random.percent(25)
+        {
+            self.trouble_for_the_way_back();
+            let (nodes, data) = Default::default();
+            let rollback = Command::RollBackPlan(RollBackPlan { plan, nodes, data });
+            return self.says("rollback of a final plan", rollback);
+        }
+        let kept = self.oracle.state.quarantine.keys().next().copied();
+        if let Some(sha256) = kept.filter(|_| self.setting.operator_acts && self.random.percent(40))
+        {
+            let command = Command::LiftQuarantine(LiftQuarantine { sha256 });
+            return self.says("unquarantine", command);
+        }
+        if made < self.setting.asked.len() {
+            // Now and then the same again: some nodes may be there already.
+            let same = made > 0 && self.random.percent(15);
+            self.coverage.releases += 1;
+            self.create("create", if same { made - 1 } else { made });
+        } else if self.setting.operator_acts && self.random.percent(8) {
+            self.create("create an older one", 0);
+        } else if self.setting.operator_acts && self.random.percent(15) {
+            self.work_on_hosts();
+        } else if self.setting.operator_acts && self.random.percent(30) {
+            self.tidy_members();
+        }
+    }
+
+    fn steer(&mut self, plan: &Plan) {
+        let id = plan.id;
+        if let Status::Paused { of, quorum_lost } = plan.status {
+            match self.random.between(0, 99) {
+                0..=44 => {
+                    let back = of == Direction::Back || self.random.percent(20);
+                    let asked = if back {
+                        Direction::Back
+                    } else {
+                        Direction::Forward
+                    };
+                    let direction = (quorum_lost || self.random.percent(50)).then_some(asked);
+                    self.says(
+                        "resume",
+                        Command::ResumePlan(ResumePlan {
+                            plan: id,
+                            direction,
+                        }),
+                    );
+                }
+                45..=59 => self.retry(plan),
+                60..=69 => self.skip(plan, true),
+                70..=72 => self.says("cancel", Command::CancelPlan(CancelPlan { plan: id })),
+                _ => {}
+            }
+            return;
+        }
+        if !self.setting.operator_acts {
+            return;
+        }
+        if !plan.all_staged() && self.now.is_multiple_of(3) {
+            return self.edit(plan, plan.strategy.deadlines.clone());
+        }
+        match self.random.between(0, 99) {
+            0..=9 => self.says("pause", Command::PausePlan(PausePlan { plan: id })),
+            10..=10 => self.says("cancel", Command::CancelPlan(CancelPlan { plan: id })),
+            11..=12 => {
+                // Once more time, and once as before.
+                let mut deadlines = self.setting.strategy.deadlines.clone();
+                deadlines.verify.0 += 2_000 * (self.now % 2);
+                self.edit(plan, deadlines);
+            }
+            13..=14 => self.says(
+                "rollback",
+                Command::RollBackPlan(RollBackPlan {
+                    plan: id,
+                    nodes: None,
+                    data: Default::default(),
+                }),
+            ),
+            18..=27 => self.retry(plan),
+            28..=29 => self.skip(plan, false),
+            30..=33 => self.skip(plan, true),
+            34..=51 => self.release_slots(),
+            52..=55 => self.create("second plan", 0),
+            56..=60 => self.tidy_members(),
+            61 => self.condemn(plan),
+            62..=69 => {
+                if let Some(node) = plan.nodes.keys().next().cloned() {
+                    // Whoever works there may also need longer.
+                    let after_ms = 20_000 * (self.now % 2);
+                    let undrain = UndrainNode { node, after_ms };
+                    self.says("undrain", Command::UndrainNode(undrain));
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Every second time its release is fetched elsewhere, too, and now and then somebody tries another file.
+    fn edit(&mut self, plan: &Plan, deadlines: Deadlines) {
+        let moved = plan.release.as_ref().filter(|_| self.now % 4 < 2);
+        let source = moved.map(|release| Source {
+            url: format!("{}-mirror", release.url),
+            sha256: match self.now % 5 {
+                0 => Digest::of(b"another file"),
+                _ => release.sha256,
+            },
+        });
+        let what = source.as_ref().map_or("edit", |_| "edit the source");
+        let edit = EditPlan {
+            plan: plan.id,
+            deadlines,
+            source,
+            revision: Some(plan.revision),
+        };
+        self.says(what, Command::EditPlan(edit));
+    }
+
+    /// All databases restart, or one leaves the balancer for a while.
+    fn work_on_hosts(&mut self) {
+        let drained = match self.random.percent(50) {
+            true => self.random.pick(&self.present()).copied(),
+            false => None,
+        };
+        let node = drained.map(|id| self.member(id).name.clone());
+        let spec = Spec {
+            release: None,
+            drain_ms: node.is_some().then(|| self.random.between(1, 60) * 1_000),
+            nodes: node.map(|node| [node].into()),
+            strategy: Strategy {
+                hard_fork: false,
+                ..self.setting.strategy.clone()
+            },
+            data: Default::default(),
+        };
+        let what = match spec.drain_ms {
+            Some(_) => "create a drain",
+            None => "create a restart",
+        };
+        self.says(what, Command::CreatePlan(spec));
+    }
+
+    /// Of a release that is being rolled somebody says that it must not be.
+    fn condemn(&mut self, plan: &Plan) {
+        if let Some(release) = &plan.release {
+            let (sha256, version) = (release.sha256, release.version.to_string());
+            let command = QuarantineRelease { sha256, version };
+            self.says("quarantine", Command::QuarantineRelease(command));
+        }
+    }
+
+    /// A plan of kind rollback is seldom; what can go wrong in it is not left to chance alone: a member that never
+    /// sees it, or a database that falls ill once it is back.
+    fn trouble_for_the_way_back(&mut self) {
+        if !self.faulty() || !self.random.percent(30) {
+            return;
+        }
+        let Some(&victim) = self.random.pick(&self.present()) else {
+            return;
+        };
+        if self.random.percent(50) {
+            self.member_mut(victim).lags_until_ms = self.now + self.random.between(55, 90) * 1_000;
+        } else {
+            let gap = self.random.between(3_000, 20_000);
+            self.at_time(self.now + gap, Event::FallIll(victim));
+        }
+    }
+
+    pub fn create(&mut self, what: &'static str, asked: usize) {
+        let (release, strategy) = (
+            self.setting.asked[asked].clone(),
+            self.setting.strategy.clone(),
+        );
+        let spec = Spec {
+            release: Some(release),
+            drain_ms: None,
+            nodes: None,
+            strategy,
+            data: Default::default(),
+        };
+        self.says(what, Command::CreatePlan(spec));
+    }
+
+    pub fn turn_back(&mut self, plan: PlanId) {
+        self.says(
+            "rollback",
+            Command::RollBackPlan(RollBackPlan {
+                plan,
+                nodes: None,
+                data: Default::default(),
+            }),
+        );
+    }
+
+    fn retry(&mut self, plan: &Plan) {
+        let stuck = |status: &progress::Status| {
+            matches!(
+                status,
+                progress::Status::Failed { .. } | progress::Status::Skipped { .. }
+            )
+        };
+        let found = plan
+            .nodes
+            .iter()
+            .find(|(_, node)| stuck(&node.status))
+            .map(|(name, _)| name.clone());
+        if let Some(node) = found {
+            // A second thought, while the node is still to begin.
+            if self.random.percent(20) {
+                let gap = self.random.between(1, 300);
+                self.at_time(self.now + gap, Event::TurnBack(plan.id));
+            }
+            self.says(
+                "retry",
+                Command::RetryNode(RetryNode {
+                    plan: plan.id,
+                    node,
+                }),
+            );
+        }
+    }
+
+    /// Any node, or one that failed.
+    fn skip(&mut self, plan: &Plan, failed_only: bool) {
+        let failed = |status: &progress::Status| {
+            matches!(
+                status,
+                progress::Status::Failed { .. } | progress::Status::NeedsOperator { .. }
+            )
+        };
+        let names: Vec<NodeName> = plan
+            .nodes
+            .iter()
+            .filter(|(_, node)| !failed_only || failed(&node.status))
+            .map(|(name, _)| name.clone())
+            .collect();
+        if let Some(node) = self.random.pick(&names).cloned() {
+            self.says(
+                "skip",
+                Command::SkipNode(SkipNode {
+                    plan: plan.id,
+                    node,
+                }),
+            );
+        }
+    }
+
+    /// For a node whose host is off for good the operator may say so; else only the safe form.
+    fn release_slots(&mut self) {
+        let held: Vec<(NodeName, MemberId)> = self
+            .oracle
+            .state
+            .nodes
+            .values()
+            .filter(|node| node.slot.is_some())
+            .map(|node| (node.name.clone(), node.member))
+            .collect();
+        if let Some((node, member)) = self.random.pick(&held).cloned() {
+            let host_is_off = self.member(member).off_until_ms == Some(u64::MAX);
+            let heard = self.leader_heard(&node);
+            self.says(
+                "release-slot",
+                Command::ReleaseSlot(ReleaseSlot {
+                    node,
+                    host_is_off,
+                    heard,
+                }),
+            );
+        }
+    }
+
+    /// Removes a node whose host is off for good, where enough others stay.
+    fn tidy_members(&mut self) {
+        let gone = self
+            .members
+            .iter()
+            .find(|member| member.off_until_ms == Some(u64::MAX) && !member.removed);
+        if let Some(node) = gone.map(|member| member.name.clone())
+            && self.log.members.len() > 2
+            && self.oracle.state.nodes.contains_key(&node)
+        {
+            let reachable = self.leader_heard(&node);
+            self.says(
+                "remove member",
+                Command::OpenMembership(OpenMembership {
+                    change: Change::Remove { node, reachable },
+                }),
+            );
+        }
+    }
+
+    fn leader_heard(&self, node: &NodeName) -> bool {
+        let lead = self
+            .log
+            .leader
+            .and_then(|leader| self.member(leader).lead.as_ref());
+        lead.and_then(|lead| lead.known.get(node))
+            .and_then(|known| known.newest.as_ref())
+            .is_some_and(|(at, _)| self.now - at <= RECONNECT_GRACE.0)
+    }
+
+    /// Whatever member it reaches carries it to the leader.
+    pub fn says(&mut self, what: &'static str, command: Command) {
+        self.says_as("operator", Role::Operator, what, command);
+    }
+
+    pub fn says_as(&mut self, who: &str, role: Role, what: &'static str, command: Command) {
+        let Some(leader) = self.log.leader.filter(|leader| self.is_awake(*leader)) else {
+            return;
+        };
+        let opened = self.member(leader).state.head.term.opened;
+        if opened && self.member(leader).lead.is_some() {
+            let now = self.now;
+            self.trace.say(now, format_args!("{who}: {what}"));
+            *self.coverage.operator.entry(what).or_default() += 1;
+            let actor = Principal::Token {
+                id: who.to_owned(),
+                role,
+            };
+            self.append(leader, actor, Some("a reason".to_owned()), command);
+        }
+    }
+}

@@ -1,0 +1,89 @@
+//! One HTTP request on a connection of its own: no pool, no redirect, no retry, nothing that could
+//! hide what a server does.
+
+use std::time::Duration;
+
+use http_body_util::Full;
+use hyper::body::Bytes;
+use serde_json::Value;
+
+use crate::wire::Link;
+
+/// Longer than any answer that a test waits for on purpose.
+const LIMIT: Duration = Duration::from_secs(15);
+
+#[derive(Debug)]
+pub struct Answer {
+    pub status: u16,
+    pub body: Bytes,
+}
+
+impl Answer {
+    /// `Null` when the body is not JSON.
+    pub fn json(&self) -> Value {
+        serde_json::from_slice(&self.body).unwrap_or_default()
+    }
+
+    pub fn text(&self) -> String {
+        String::from_utf8_lossy(&self.body).into_owned()
+    }
+}
+
+pub async fn request(
+    method: &str,
+    address: &str,
+    path: &str,
+    body: Option<&Value>,
+) -> Result<Answer, String> {
+    request_with(method, address, path, body, &[]).await
+}
+
+pub async fn request_with(
+    method: &str,
+    address: &str,
+    path: &str,
+    body: Option<&Value>,
+    headers: &[(&str, &str)],
+) -> Result<Answer, String> {
+    let answer = exchange(LIMIT, method, address, path, body, headers).await;
+    answer.map_err(|error| format!("{method} {address}{path}: {error}"))
+}
+
+/// For a server that may take longer.
+pub async fn request_within(
+    limit: Duration,
+    method: &str,
+    address: &str,
+    path: &str,
+    body: Option<&Value>,
+) -> Result<Answer, String> {
+    let answer = exchange(limit, method, address, path, body, &[]).await;
+    answer.map_err(|error| format!("{method} {address}{path}: {error}"))
+}
+
+async fn exchange(
+    limit: Duration,
+    method: &str,
+    address: &str,
+    path: &str,
+    body: Option<&Value>,
+    headers: &[(&str, &str)],
+) -> Result<Answer, Box<dyn std::error::Error + Send + Sync>> {
+    let mut request = hyper::Request::builder()
+        .method(method)
+        .uri(path)
+        .header("host", address)
+        .header("connection", "close")
+        .header("content-type", "application/json");
+    for (name, value) in headers {
+        request = request.header(*name, *value);
+    }
+    let body = body.map(Value::to_string).unwrap_or_default();
+    let request = request.body(Full::new(Bytes::from(body)))?;
+    let mut link = Link::connect(address, limit).await?;
+    let answer = link.exchange(request, limit).await?;
+    Ok(Answer {
+        status: answer.status().as_u16(),
+        body: answer.into_body(),
+    })
+}
