@@ -1,5 +1,8 @@
-//! A client of the API, over the network or a control socket. It knows several members and goes on at
-//! the next when one is lost; a write carries a key, so that trying again is safe. Prints nothing.
+//! A client for the HTTP API, over the network or a daemon's control socket.
+//!
+//! The client is configured with several members and fails over to the next when one is
+//! unreachable. Every write carries an idempotency key, which makes retries safe. The client never
+//! prints anything.
 
 mod refused;
 mod request;
@@ -25,19 +28,21 @@ use crate::control::service::Consistency;
 use crate::http::random;
 use crate::http::router::PREFIX;
 
-/// A member that does not even take the connection within this is as good as gone.
+/// A member that does not accept a connection within this time is treated as unreachable.
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(3);
-/// A cluster in which for so long no member takes a connection is down, or somewhere else; no write was
-/// sent, so that saying so soon costs nothing.
+/// The client gives up if no member has accepted a connection after this long. The cluster is down
+/// or the addresses are wrong, and since nothing was sent, failing early is safe.
 const UNREACHED_MAX: Duration = Duration::from_secs(3);
-/// An election may have ended after this.
+/// How long the client remembers that there was no leader. After this, an election may have
+/// finished.
 const LEADERLESS_FOR: Duration = Duration::from_secs(5);
-/// Of a file that is sent.
+/// The read buffer size for file uploads.
 const CHUNK: usize = 256 << 10;
-/// Between tries, where the answer names no other time.
+/// The delay between attempts, unless the response has a `Retry-After` header.
 const PAUSE: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
+/// The address of one member's API.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Endpoint {
     ControlSocket(PathBuf),
@@ -45,27 +50,32 @@ pub enum Endpoint {
     Url(String),
 }
 
+/// The configuration of a `Client`.
 #[derive(Clone, Default)]
 pub struct Settings {
     pub endpoints: Vec<Endpoint>,
     pub token: Option<String>,
-    /// PEM of the authority to trust for https; absent: the system's.
+    /// The CA certificate to trust for HTTPS, in PEM format. Defaults to the system's trust store.
     pub authority: Option<Vec<u8>>,
-    /// For one call with all its tries.
+    /// The timeout for one call, including all of its retries.
     pub timeout: Duration,
-    /// Absent: linearizable, and local where there is no leader.
+    /// The read consistency. By default reads are linearizable, and fall back to local if there is
+    /// no leader.
     pub consistency: Option<Consistency>,
+    /// The reason that the journal records for each write.
     pub reason: Option<String>,
-    /// Absent: a random one for each write.
+    /// The idempotency key for writes. By default each write gets a random key.
     pub request_key: Option<String>,
 }
 
+/// An API client that retries requests and fails over between members.
 pub struct Client {
     settings: Settings,
     members: Vec<Member>,
-    /// Where the last call was answered.
+    /// The index of the current member, modulo the number of members. The next call starts there.
     at: AtomicUsize,
-    /// When a read found no leader anywhere: those soon after it do not wait for one again.
+    /// When a read last found no leader on any member. Reads shortly afterwards do not wait for one
+    /// again.
     leaderless: Mutex<Option<Instant>>,
 }
 
@@ -77,17 +87,19 @@ struct Member {
 
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub enum Error {
-    /// No member took the request; nothing was done.
+    /// No member could be reached, and nothing was changed.
     #[error("failed to reach any member (tried {}): {why}", tried.join(", "))]
     Unreachable { tried: Vec<String>, why: String },
-    /// A write was sent and its answer did not come.
+    /// A write was sent but no response arrived, so it may or may not have taken effect.
     #[error("the request was sent, but no response was received: {why}")]
     OutcomeUnknown { why: String },
+    /// The API returned an error response.
     #[error("{}", .0.body)]
     Refused(Refused),
-    /// An endpoint or certificate that cannot be used.
+    /// An endpoint, certificate or local file is unusable.
     #[error("{what}")]
     Setting { what: String },
+    /// The body of a successful response could not be read or parsed.
     #[error("failed to read the response from {member}: {why}")]
     NotUnderstood { member: String, why: String },
 }
@@ -107,13 +119,15 @@ impl Client {
         })
     }
 
-    /// What it writes from now on has this reason.
+    /// Sets the reason that is sent with subsequent writes.
     pub fn because(mut self, reason: String) -> Self {
         self.settings.reason = Some(reason);
         self
     }
 
-    /// Reads; without a leader, unless the caller chose, the member's own state with its age.
+    /// Sends a GET request with the configured consistency. By default the read is linearizable,
+    /// and falls back to the member's local state, with its age in `stale_ms`, if there is no
+    /// leader.
     pub async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {
         let joint = if path.contains('?') { '&' } else { '?' };
         let with = |consistency: Consistency| {
@@ -125,7 +139,8 @@ impl Client {
             return self.ask(&with(consistency)).await;
         }
         let local = with(Consistency::Local);
-        // Each member that asks for a leader in vain takes its read timeout; it is waited for once.
+        // Without a leader, a linearizable read waits out each member's read timeout. Pay that cost
+        // only once.
         if self.was_leaderless() {
             return self.ask(&local).await;
         }
@@ -154,9 +169,10 @@ impl Client {
         leaderless.is_some_and(|at| at.elapsed() < LEADERLESS_FOR)
     }
 
-    /// Reads what a quorum confirms, or fails: one member without a leader may be cut off alone, all of them are not.
+    /// Sends a linearizable read, with no local fallback. Tries every member before reporting that
+    /// there is no leader, because one member may just be partitioned from the rest.
     pub async fn get_confirmed<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {
-        // That there is no leader is an answer here.
+        // Do not retry on "no leader": the loop below asks each member once.
         let again = |refused: &Refused| refused.is_worth_retrying() && !refused.is_leaderless();
         let mut outcome = self.call_while(Request::get(path), again).await;
         for _ in 1..self.members.len() {
@@ -169,12 +185,14 @@ impl Client {
         outcome
     }
 
-    /// Reads what knows no consistency: the journal, who one is.
+    /// Sends a GET request without adding a `consistency` parameter, for routes that take none,
+    /// such as `/journal` and `/whoami`.
     pub async fn ask<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {
         self.call(Request::get(path)).await
     }
 
-    /// Asks what a write would meet; nothing is changed, so it needs no key.
+    /// Sends a POST request that changes nothing, such as a plan preview, and so needs no
+    /// idempotency key.
     pub async fn preview<T: DeserializeOwned>(
         &self,
         path: &str,
@@ -191,7 +209,7 @@ impl Client {
         self.post_keyed(path, body, None).await
     }
 
-    /// Under this request key instead of the settings' own.
+    /// Like `post`, but uses `key`, if given, instead of the configured idempotency key.
     pub async fn post_keyed<T: DeserializeOwned>(
         &self,
         path: &str,
@@ -240,7 +258,8 @@ impl Client {
         self.call(request).await
     }
 
-    /// Sends a file to the first member that takes the connection; how long that lasts is up to the line.
+    /// Uploads a file to the first member that accepts it. There is no timeout, because the
+    /// duration depends on the network.
     pub async fn send_file<T: DeserializeOwned>(&self, to: &str, file: &Path) -> Result<T, Error> {
         let unread = |error: std::io::Error| Error::Setting {
             what: format!("failed to read {}: {error}", file.display()),
@@ -263,7 +282,9 @@ impl Client {
                 Ok(response) => return Err(Error::Refused(refused(response).await)),
                 Err(error) => lost = why(&error),
             }
-            // Whoever may not send anything is told at once, and does not hear it in the middle of a file.
+            // The server rejects an unauthorized or rate-limited upload immediately, and the client
+            // can miss that response while it is still sending. Repeat the request without a body
+            // to get the real error.
             if let Ok(answer) = self.request(member, Method::PUT, to).send().await
                 && matches!(answer.status().as_u16(), 401 | 403 | 429)
             {
@@ -274,7 +295,8 @@ impl Client {
         Err(self.unreachable(lost))
     }
 
-    /// A plan's events after the one given, from any member that answers.
+    /// Opens a plan's event stream on the first member that responds, resuming after the cursor
+    /// `after`.
     pub async fn events(&self, plan: &str, after: Option<Place>) -> Result<Response, Error> {
         let path = format!("/plans/{plan}/events");
         let mut lost = String::new();
@@ -294,7 +316,7 @@ impl Client {
         Err(self.unreachable(lost))
     }
 
-    /// The next call begins at another member.
+    /// Makes the next call start at the next member.
     pub fn turn(&self) {
         self.at.fetch_add(1, Ordering::Relaxed);
     }
@@ -303,7 +325,8 @@ impl Client {
         self.call_while(request, Refused::is_worth_retrying).await
     }
 
-    /// Tries until the timeout, while what is refused may go better at another member or later.
+    /// Sends a request, retrying across members until the timeout. Transport errors are always
+    /// retried, and error responses only if the predicate accepts them.
     async fn call_while<T: DeserializeOwned>(
         &self,
         request: Request<'_>,
@@ -313,14 +336,16 @@ impl Client {
         let mut end = began + self.settings.timeout;
         let mut untried = u32::try_from(self.members.len()).unwrap_or(u32::MAX);
         let mut reached = false;
-        // A try of which nobody could say what came of it. What a later one is refused says nothing of it.
+        // The error of an earlier attempt whose outcome is unknown. It takes precedence over later
+        // transient errors, which do not show that the write had no effect.
         let mut unsettled = None;
         loop {
             let Some(member) = self.member() else {
                 return Err(self.unreachable("no endpoint is configured".to_owned()));
             };
             let asked = Instant::now();
-            // One that is frozen takes connections and is silent: each of the others gets its share of the time.
+            // A frozen member accepts connections but never responds. Split the remaining time so
+            // that every untried member gets a share.
             let left = end.saturating_duration_since(asked) / untried.max(1);
             untried = untried.saturating_sub(1);
             let sent = self.filled(member, &request).timeout(left).send().await;
@@ -340,7 +365,7 @@ impl Client {
                     let is_leaderless = refused.is_leaderless();
                     let error = Error::Refused(refused);
                     if !goes_on {
-                        // That nobody can decide anything now says nothing of an earlier try.
+                        // "No leader" does not tell us whether an earlier attempt took effect.
                         let doubt = unsettled.filter(|_| is_leaderless);
                         return Err(doubt.unwrap_or(error));
                     }
@@ -359,14 +384,16 @@ impl Client {
                 }
             };
             match &error {
-                // It works on it: another one would begin anew.
+                // The member is still downloading the release. Stay with it, because another member
+                // would start over.
                 Error::Refused(refused) if refused.is_under_way() => {
                     end = Instant::now() + self.settings.timeout;
                 }
                 _ => self.turn(),
             }
             let given_up = !reached && began.elapsed() >= UNREACHED_MAX;
-            // A further try whose answer cannot be awaited would replace the server's word by a doubt.
+            // Stop if there is no time to wait for another response. A timed-out attempt would
+            // replace the server's definite error with an unknown outcome.
             if given_up || Instant::now() + pause + took >= end {
                 return Err(unsettled.unwrap_or(error));
             }
@@ -374,6 +401,7 @@ impl Client {
         }
     }
 
+    /// Builds one attempt of `request`, including its idempotency key and body.
     fn filled(&self, member: &Member, request: &Request<'_>) -> reqwest::RequestBuilder {
         let mut filled = self.request(member, request.method.clone(), request.path);
         if let Some(key) = &request.key {
@@ -403,6 +431,7 @@ impl Client {
         self.members.get(self.at.load(Ordering::Relaxed) % count)
     }
 
+    /// Returns the idempotency key for a new write.
     fn key(&self) -> String {
         let random = random::hexadecimal::<16>;
         self.settings.request_key.clone().unwrap_or_else(random)
@@ -417,6 +446,7 @@ impl Client {
     }
 }
 
+/// Builds the HTTP client for one endpoint.
 fn member(endpoint: &Endpoint, authority: Option<&[u8]>) -> Result<Member, Error> {
     let unusable = |what: String| Error::Setting { what };
     let (name, base, builder) = match endpoint {
@@ -453,8 +483,8 @@ fn retry_after(response: &Response) -> Duration {
     seconds.map_or(PAUSE, Duration::from_secs).min(PAUSE_MAX)
 }
 
-/// Why the request did not come through. What kept a connection from being made is said alone: whose
-/// address it was, the caller says.
+/// Describes a transport error. For a connection failure, returns only the root cause, because the
+/// caller adds the address.
 fn why(error: &reqwest::Error) -> String {
     let mut at: &dyn std::error::Error = error;
     while let Some(cause) = at.source().filter(|_| error.is_connect()) {
@@ -463,7 +493,7 @@ fn why(error: &reqwest::Error) -> String {
     chain(at)
 }
 
-/// An error with what caused it: reqwest's own text stops at "error sending request".
+/// Formats an error with all of its causes. reqwest's own message is just "error sending request".
 fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut at = error.source();

@@ -1,4 +1,5 @@
-//! Requests that are made of a plan that is there: the same once more, or another release in its place.
+//! Derives a `CreatePlan` request from an existing plan, either to continue the same update or to
+//! supersede it with another release.
 
 use serde::Serialize;
 use serde_json::Value;
@@ -9,13 +10,15 @@ use crate::plans::spec::Kind;
 use crate::plans::strategy::Strategy;
 
 impl CreatePlan {
-    /// An update as it was asked for. Nodes that run its release by now are left alone.
+    /// Builds a request that repeats the update in `plan`. The new plan leaves alone any node that
+    /// already runs the release.
     pub fn again(plan: Plan) -> Self {
         let data = plan.data_policy.clone().unwrap_or_default();
         Self {
             nodes: asked_nodes(&plan),
             version: plan.version,
-            // A query is not shown; the cluster finds the whole URL by the version.
+            // The API redacts query strings, so such a URL is unusable. Omit it, and the cluster
+            // looks up the full URL by version.
             binary_url: plan.binary_url.filter(|url| !url.contains('?')),
             sha256: plan.sha256.map(|sha256| sha256.to_string()),
             back_up_data: plan.back_up_data,
@@ -28,7 +31,8 @@ impl CreatePlan {
         }
     }
 
-    /// For the nodes of that plan and in its way, where nothing else is said.
+    /// Fills in the node selection and strategy from `plan`, which this request supersedes. Values
+    /// that are set in the request take precedence.
     pub fn in_place_of(mut self, plan: &Plan) -> Self {
         if plan.kind != Kind::Update {
             return self;
@@ -37,7 +41,8 @@ impl CreatePlan {
             self.nodes = asked_nodes(plan);
         }
         let mut before = plan.strategy.clone();
-        // Its backups are made, and a node that it has broken could make none.
+        // Do not repeat backups that the old plan has taken: a node that it broke could not take
+        // one.
         before.snapshot &= plan.snapshot.is_none();
         let typed = self.strategy.unwrap_or_else(|| serde_json::json!({}));
         self.strategy = Some(inherited(&before, typed));
@@ -50,14 +55,17 @@ fn asked_nodes(plan: &Plan) -> Option<Vec<String>> {
     Some(names.iter().map(ToString::to_string).collect())
 }
 
-/// The API's `strategy`, from its flags.
+/// Converts strategy flags to the request's `strategy` object, omitting those that are not set.
 pub fn given(flags: &impl Serialize) -> Value {
-    // Flags are plain data with text keys, which JSON always holds.
+    // Flags are plain data with string keys, so serialization cannot fail.
     without_absent(serde_json::to_value(flags).unwrap_or_default())
 }
 
-/// The strategy of another plan, under what was `typed`. What was allowed for its release is not for the next, and of a
-/// hard fork only the times fit any other.
+/// Applies the operator's overrides to the strategy of an earlier plan.
+///
+/// `allow_downgrade` and `allow_drift` are not inherited, because they were granted for one
+/// release. From a hard fork only the deadlines are inherited, because its other settings do not
+/// suit an ordinary update.
 pub fn inherited(before: &Strategy, typed: Value) -> Value {
     let kept = match before.hard_fork {
         true => Strategy {
@@ -75,6 +83,7 @@ pub fn inherited(before: &Strategy, typed: Value) -> Value {
     whole
 }
 
+/// Merges the overrides into the first argument, recursing into objects.
 fn lay_over(whole: &mut Value, typed: Value) {
     match (whole, typed) {
         (Value::Object(whole), Value::Object(typed)) => {
@@ -86,7 +95,8 @@ fn lay_over(whole: &mut Value, typed: Value) {
     }
 }
 
-/// No flag, no field.
+/// Recursively removes fields that are null, false or an empty array, which is how unset flags
+/// serialize.
 fn without_absent(value: Value) -> Value {
     let Value::Object(fields) = value else {
         return value;

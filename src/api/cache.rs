@@ -1,4 +1,7 @@
-//! Cached values, and from which epoch on they count.
+//! Request and response types for reading, writing and invalidating cached values.
+//!
+//! Each value is stored with a cache epoch. An invalidation raises a key's floor, which is the
+//! earliest epoch that may still be served.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -7,7 +10,7 @@ use super::snapshots::epoch;
 use super::texts::CacheKey;
 use crate::base::base64::Base64;
 
-/// Of the route for this key, whatever letters it has.
+/// Returns the route path for `key`, percent-encoded.
 pub fn path(key: &str) -> String {
     let key = url::form_urlencoded::byte_serialize(key.as_bytes());
     format!("/cache/{}", key.collect::<String>().replace('+', "%20"))

@@ -1,4 +1,4 @@
-//! The cluster as a whole, and its members.
+//! Request and response types for cluster status, settings, membership, CA rotation and holds.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -200,7 +200,7 @@ impl Cluster {
 }
 
 impl StateDigest {
-    /// The whole state is hashed, so only who asks pays.
+    /// Hashes the entire state. This is expensive, so it is done only on request.
     pub fn of(state: &State) -> Self {
         Self {
             index: state.head.applied,

@@ -1,4 +1,6 @@
-//! The audit journal: a record, its place, and a page of them.
+//! Types for the audit journal: records, cursors, pages and server-sent events.
+//!
+//! Each record holds one fact (an audit event) and a hash that chains it to the previous record.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -17,7 +19,8 @@ use crate::journal::fact::Fact;
 use crate::journal::family::Family;
 use crate::journal::record;
 
-/// Where a record stands: the index in the log, and the number within the entry. The same on every member.
+/// A record's position in the journal: its Raft log index and its ordinal within that entry.
+/// Positions are the same on every member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Place(pub u64, pub u32);
 
@@ -76,7 +79,7 @@ pub struct Verified {
     pub stale_ms: Option<u64>,
 }
 
-/// A fact, also one that only a newer member knows.
+/// A journal fact as untyped JSON, so that a client can read facts that a newer member recorded.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Told {
     #[serde(rename = "fact")]
@@ -95,6 +98,7 @@ pub struct Event {
 }
 
 impl Event {
+    /// Parses one event in the `text/event-stream` format.
     pub fn read(text: &str) -> Self {
         let field = |name: &str| {
             let mut lines = text.lines();
@@ -107,6 +111,7 @@ impl Event {
         }
     }
 
+    /// Builds the last event of a plan's stream, which carries the plan's final status.
     pub fn end(status: &str) -> Self {
         Self {
             id: None,
@@ -119,7 +124,7 @@ impl Event {
         self.event.as_deref() == Some("end")
     }
 
-    /// `None` where it carries none that this program can read.
+    /// Returns the event's journal record, or `None` if it has none that this build can parse.
     pub fn record(&self) -> Option<Record> {
         serde_json::from_str(self.data.as_deref()?).ok()
     }
@@ -139,7 +144,7 @@ impl fmt::Display for Event {
 }
 
 impl Told {
-    /// `None`: this program is older than the fact.
+    /// Converts to a typed `Fact`. Returns `None` if this build does not know the fact.
     pub fn known(&self) -> Option<Fact> {
         serde_json::from_value(serde_json::to_value(self).ok()?).ok()
     }
@@ -147,7 +152,7 @@ impl Told {
 
 impl From<&Fact> for Told {
     fn from(fact: &Fact) -> Self {
-        // A fact is written as an object with its name, which is what stands here.
+        // A `Fact` always serializes to an object with a `fact` tag, so neither step can fail.
         let whole = serde_json::to_value(fact).unwrap_or_default();
         serde_json::from_value(whole).unwrap_or_default()
     }
@@ -164,7 +169,8 @@ impl Record {
         serde_json::to_string(&Versioned::new(self)).unwrap_or_default()
     }
 
-    /// The chain hash that this record must carry after `previous`: also of a fact that this program does not know.
+    /// Computes the chain hash that this record must have if it follows `previous`. This also works
+    /// for facts that this build does not know.
     pub fn link(&self, previous: &Digest) -> Digest {
         let at = self.at.as_deref().and_then(wall_ms);
         let recorded = record::Record {
@@ -204,7 +210,7 @@ impl From<&record::Record> for Record {
             run_ms: record.run_ms,
             actor: record.actor.clone(),
             reason: record.reason.clone(),
-            // A fact is always an object with its name.
+            // A fact is always an object with a `fact` tag, so this cannot fail.
             fact: serde_json::from_value(record.fact_json()).unwrap_or_default(),
             family: Family::of(&record.fact),
             told: record.fact.sentence(),

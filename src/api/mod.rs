@@ -1,5 +1,19 @@
-//! Requests and answers of the API, each typed once: the server makes them, the client and the command line
-//! read them, and the API's document describes them. A name or shape that changes here changes for all.
+//! Request and response types of the aegis-updates HTTP API, and a client for it.
+//!
+//! Each type is defined once. The server builds responses from these types, the client and the CLI
+//! parse them, and the OpenAPI document is generated from them. Changing a field therefore changes
+//! the wire format for all three. Doc comments on `ToSchema` types are published in the OpenAPI
+//! document.
+//!
+//! There is one module per resource, such as `plans`, `nodes` and `tokens`. Most response types are
+//! built from the replicated cluster state by a constructor named `of`. A successful JSON response
+//! is wrapped in `Success`, and every error response is a `problem::Problem`.
+//!
+//! Many responses have a `stale_ms` field. It is null after a linearizable read. After a local
+//! read, which needs no quorum, it reports how stale the member's state may be.
+//!
+//! The `client` module sends these requests. It fails over between members and retries writes under
+//! an idempotency key.
 
 pub mod again;
 pub mod cache;
@@ -24,7 +38,7 @@ use utoipa::ToSchema;
 
 use crate::machine::state::Reply;
 
-/// An answer that is a success, as it is sent: `success` stands before its own fields.
+/// The envelope of a successful response: `"success": true`, followed by the fields of `T`.
 #[derive(Serialize)]
 pub struct Success<T> {
     success: bool,

@@ -1,4 +1,5 @@
-//! Hosts: what the log knows of each, beside what the leader heard of it last.
+//! Request and response types for nodes. A response combines the node's replicated state with the
+//! latest health sample that the leader received from its host.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +15,7 @@ use crate::fleet::view::Remarks;
 use crate::machine::state::State;
 use crate::plans::progress::Step;
 
-/// As the leader heard them, by name.
+/// The leader's latest view of each host, by node name.
 pub type Hosts = BTreeMap<NodeName, HostView>;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -180,7 +181,8 @@ impl NodeVersion {
     }
 }
 
-/// What the host said last is fresher than what it last reported into the log.
+/// Returns the version and digest that the node runs. Prefers the latest health sample, which is
+/// fresher than the host's last report in the Raft log.
 fn runs(node: &node::Node, host: Option<&HostView>) -> (Option<String>, Option<Digest>) {
     match host.and_then(|host| host.sample.as_ref()) {
         Some(sample) => (sample.version.clone(), sample.digest),

@@ -1,4 +1,7 @@
-//! One plan as the API shows it: the first seed's fields, and beside them all that is known.
+//! The API representation of one plan and its nodes.
+//!
+//! The first fields of `Plan` are those of Aegis's built-in updater, so that existing scripts can
+//! read it. The remaining fields add everything else that the cluster knows about the plan.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -230,7 +233,7 @@ impl Plan {
 }
 
 impl Plan {
-    /// Nodes that have the release ready, or run it.
+    /// Counts the nodes that are past staging: they have the release ready or already run it.
     pub fn ready_count(&self) -> usize {
         let waits =
             |status: &NodeStatus| matches!(status, NodeStatus::Pending | NodeStatus::Staging);
@@ -240,7 +243,8 @@ impl Plan {
             .count()
     }
 
-    /// A drain has done what it is for; it goes on for as long as somebody works there.
+    /// Returns true if this is a drain whose node is out of rotation and not yet due back. The plan
+    /// stays active during the maintenance, so callers wait for this instead of for its end.
     pub fn is_drained(&self) -> bool {
         let mut nodes = self.nodes.iter();
         let lasts = self.returns_in_ms.is_some_and(|left| left > 0);
@@ -279,7 +283,8 @@ impl PlanNode {
     }
 }
 
-/// A pending plan has no progress yet, and lists the nodes that it would update.
+/// Returns each node's status. A pending plan has no progress yet, so the nodes that it would
+/// update are listed as `Pending`.
 fn node_statuses(
     plan: &plan::Plan,
     state: &State,
@@ -299,7 +304,8 @@ fn node_statuses(
         .collect()
 }
 
-/// How many approvals a plan needs that waits, and whose in particular.
+/// Returns the number of approvals that a pending plan needs, and the required approvers who have
+/// not approved it yet.
 fn lacking(plan: &plan::Plan, state: &State) -> (usize, Vec<String>) {
     match plan.status == plan::Status::Pending {
         true => (
@@ -310,6 +316,7 @@ fn lacking(plan: &plan::Plan, state: &State) -> (usize, Vec<String>) {
     }
 }
 
+/// Groups the nodes by version, treating equivalent spellings of a version as one.
 fn versions(nodes: &[PlanNode]) -> BTreeMap<String, Vec<NodeName>> {
     let mut versions: BTreeMap<String, Vec<_>> = BTreeMap::new();
     for node in nodes {
@@ -322,6 +329,7 @@ fn versions(nodes: &[PlanNode]) -> BTreeMap<String, Vec<NodeName>> {
     versions
 }
 
+/// Suggests the commands that an operator can run next, given the plan's status.
 fn next(plan: &plan::Plan, state: &State) -> Vec<String> {
     let id = plan.id;
     let verbs: &[&str] = match &plan.status {
@@ -349,7 +357,7 @@ fn next(plan: &plan::Plan, state: &State) -> Vec<String> {
         | plan::Status::Failed
         | plan::Status::Cancelled
         | plan::Status::RolledBack => match roll_back_plan::targets(state, plan).is_empty() {
-            // What a way back left is rolled again by its version.
+            // A rollback is not itself rolled back. To undo it, roll the version again.
             _ if plan.leads_back() => &[],
             true => &[],
             false => &["rollback ID"],

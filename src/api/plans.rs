@@ -1,4 +1,5 @@
-//! Requests about plans, and the answers around one: lists, previews, what a plan waits for.
+//! Requests that create and control plans, and the responses for plan lists, previews, dry runs and
+//! explanations. The plan itself is in `plan`.
 
 use std::collections::BTreeMap;
 use std::ops::Deref;
@@ -176,6 +177,7 @@ pub struct PlanWritten {
     pub plan: Written,
 }
 
+/// The plan that a write affected: the full plan, or only its ID if it could not be read back.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum Written {
@@ -272,7 +274,7 @@ pub struct Preview {
 }
 
 impl CreatePlan {
-    /// For all nodes; nothing more is said.
+    /// Returns a request for a plan of `kind` on all nodes, with every option at its default.
     pub const fn of(kind: Kind) -> Self {
         Self {
             kind,

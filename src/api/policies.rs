@@ -1,4 +1,5 @@
-//! When releases are rolled by themselves, and what that says of one of them.
+//! Request and response types for the activation policy, which decides when signed releases are
+//! rolled automatically.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! The one shape of every answer that is no success.
+//! The body of every error response.
 
 use std::fmt;
 

@@ -1,4 +1,5 @@
-//! What people decided in a cluster, for a backup and for the new cluster that takes it over.
+//! Request and response types for backing up the operator-managed cluster state ("records") and
+//! restoring it into a new cluster.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -36,6 +37,7 @@ pub struct Restore {
 }
 
 impl Records {
+    /// Computes the digest of the rows, for comparison with a state snapshot's digest.
     pub fn digest(&self) -> Digest {
         let rows = self.rows.iter();
         let rows = rows.map(|row| (row.key.clone().into_bytes(), row.value.as_bytes().to_vec()));

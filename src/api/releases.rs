@@ -1,4 +1,4 @@
-//! Signed releases, and the repository from which they come.
+//! Response types for signed, uploaded and quarantined releases.
 
 use std::collections::BTreeSet;
 
@@ -48,7 +48,8 @@ pub struct Releases {
 }
 
 impl Releases {
-    /// For this machine's platform, where there are several.
+    /// Finds the signed release with this version. If there are builds for several platforms,
+    /// prefers the one for this machine.
     pub fn find(self, asked: &str) -> Option<Release> {
         let is_it = |release: &Release| version::same(&release.version, asked);
         let same = self.releases.into_iter().filter(is_it);

@@ -1,4 +1,5 @@
-//! Scopes: groups of nodes, what runs on them, and who approves there.
+//! Request and response types for scopes. A scope is a named group of nodes with its own approvers
+//! and rollback setting.
 
 use std::collections::BTreeSet;
 
@@ -137,7 +138,8 @@ impl Scope {
         }
     }
 
-    /// The update that an approval is for, or why nobody can say. Nobody signs what was guessed.
+    /// Returns the scope's only pending update. Fails if there are none or several, because an
+    /// approver must never sign a plan that was guessed.
     pub fn to_approve(&self) -> Result<PlanId, String> {
         let name = &self.name;
         match self.waiting[..] {
@@ -153,12 +155,14 @@ impl Scope {
         }
     }
 
+    /// Returns the scope's most recently executed update, or an error message if there is none.
     pub fn newest_begun(&self) -> Result<PlanId, String> {
         let none = || format!("no update has started on the nodes of scope {}", self.name);
         self.begun.ok_or_else(none)
     }
 
-    /// That a plan with these nodes may be taken back in this scope's name. Whoever names a scope means no other node.
+    /// Checks that all of a plan's nodes belong to this scope. An operator who rolls back a scope
+    /// does not intend to affect any other node.
     pub fn check_own<'a>(
         &self,
         id: PlanId,
@@ -177,6 +181,8 @@ impl Scope {
     }
 }
 
+/// Returns the failure class of `plan`: the cause of its rollback, otherwise a node's failure,
+/// otherwise the revocation of its release.
 fn failure(state: &State, plan: &Plan) -> Option<Class> {
     let of_a_node = || {
         plan.nodes.values().find_map(|node| match node.status {

@@ -1,4 +1,5 @@
-//! Maintenance snapshots.
+//! Request and response types for state snapshots. A state snapshot is a digest of the
+//! operator-managed cluster state, signed by a majority of the members.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +27,8 @@ pub struct ProposeSnapshot {
     pub databases: bool,
 }
 
-/// As the API's document has them, `int64`: what many languages' programs can read back.
+/// Deserializes an epoch, rejecting values above `i64::MAX`. The OpenAPI document declares epochs
+/// as `int64`, which is the largest integer that clients in many languages can read back.
 pub(crate) fn epoch<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
     u64::try_from(i64::deserialize(from)?).map_err(D::Error::custom)
 }

@@ -1,4 +1,5 @@
-//! The cluster at one look: a verdict, a word a node, what is waited for, and how the newest update is undone.
+//! The cluster summary shown by `status` and the web page: an overall verdict, each node's
+//! activity, the current waits, and what a rollback of the newest update would do.
 
 use std::collections::BTreeSet;
 
@@ -117,16 +118,17 @@ pub struct NotBegun {
     pub ended_ms_ago: u64,
 }
 
-/// Who still reads of it then has forgotten it.
+/// How long the summary reports an update that failed before it started. After a day it is no
+/// longer relevant.
 const TOLD_FOR_MS: u64 = 24 * 3_600_000;
 
-/// What a summary is made of besides the state.
+/// The inputs to a summary that are not part of the replicated state.
 pub struct Seen {
     pub cluster: String,
     pub hosts: Hosts,
     pub waits: Vec<Wait>,
     pub has_leader: bool,
-    /// Why another member gave no answer.
+    /// Why a request to another member failed, if one did.
     pub lost: Option<String>,
     pub wall_ms: u64,
 }
@@ -162,7 +164,8 @@ impl Summary {
 }
 
 impl Summary {
-    /// The plan that takes the newest update back just now, or has done so: nothing more is to be asked for.
+    /// Returns the plan that is rolling back the newest update, or has fully rolled it back. If
+    /// there is one, no further rollback needs to be requested.
     pub fn way_back(&self) -> Option<PlanId> {
         let update = self.newest_update.as_ref()?;
         let at_work = self.progress.map(|progress| progress.plan);
@@ -172,7 +175,9 @@ impl Summary {
 }
 
 fn verdict(state: &State, seen: &Seen) -> Verdict {
-    // A plan that waits for one of its hosts says so itself, and pauses when that lasts. A drain waits for nobody.
+    // An unreachable host does not need attention while a running plan waits for it: the plan
+    // reports the wait, and pauses if it lasts. This does not apply to a drain, which waits for no
+    // host.
     let waits = |plan: &&Plan| plan.status == Status::InProgress && plan.kind != Kind::Drain;
     let waiting = state.live_plan().filter(waits);
     let is_awaited = |wait: &Wait| {
@@ -243,13 +248,15 @@ fn headline(verdict: Verdict, state: &State, seen: &Seen, nodes: &[NodeState]) -
     }
 }
 
+/// Formats a wait, followed by its duration if that is at least a second.
 fn with_age(wait: &Wait) -> String {
     let age = wait.for_ms.filter(|for_ms| *for_ms >= 1_000);
     let age = age.map(|for_ms| format!(" (for {})", told(for_ms)));
     format!("{}{}", wait.detail, age.unwrap_or_default())
 }
 
-/// From where to where the plan leads now. Before its nodes have told where they come from, what they run counts.
+/// Describes the plan's current direction as `from → to`, or lists the nodes of a restart. Until
+/// the nodes have recorded rollback targets, `from` is the versions that they run.
 fn way(plan: &Plan, nodes: &[NodeState]) -> String {
     let to = waiting::to(plan);
     if plan.kind == Kind::Restart {
@@ -282,7 +289,8 @@ impl HowFar {
             true => node.status == progress::Status::RolledBack,
             false => node.status == progress::Status::Updated,
         };
-        // No other node is taken then.
+        // A plan that is rolling back or being cancelled starts no further nodes, so only those
+        // that received a permit count.
         let ends = back || plan.cancelling;
         let moved = plan.nodes.values().filter(|node| node.permitted || !ends);
         let total = moved.count();
@@ -299,7 +307,8 @@ impl HowFar {
             let each = newest.checked_sub(began)? / done.len() as u64;
             let since = state.run_ms().saturating_sub(newest);
             let left = each * total.saturating_sub(done.len()) as u64;
-            // A node that takes longer than those before it tells nothing of the rest.
+            // If the current node is taking longer than the average so far, there is no useful
+            // estimate.
             (since < each).then(|| left.saturating_sub(since))
         });
         Self {
@@ -323,7 +332,7 @@ impl NodeState {
             Some(what) => format!("serving, but {what}"),
             None => doing.to_owned(),
         };
-        // A database that does not answer says no version, and its file has one all the same.
+        // An unresponsive database reports no version, so fall back to the version of its binary.
         let installed = || version_of(state, node.digest.or(node.installed)?);
         let version = restarted(node, state).or_else(|| node.version.clone());
         Self {
@@ -337,7 +346,7 @@ impl NodeState {
     }
 }
 
-/// How long it is still drained, or watched after its update.
+/// Returns the remaining time of the node's drain or soak, in milliseconds.
 fn stays_for(node: &Node, state: &State) -> Option<u64> {
     let plan = state.live_plan_of(&node.node)?;
     let progress = plan.nodes.get(&node.node)?;
@@ -354,7 +363,8 @@ fn stays_for(node: &Node, state: &State) -> Option<u64> {
     }
 }
 
-/// What a plan has just started there, before the host says so.
+/// Returns the version that the active plan has just restarted the node into, which the host may
+/// not have reported yet.
 fn restarted(node: &Node, state: &State) -> Option<String> {
     let plan = state.live_plan_of(&node.node)?;
     let progress = plan.nodes.get(&node.node)?;
@@ -367,7 +377,8 @@ fn restarted(node: &Node, state: &State) -> Option<String> {
     binary.filter(|_| is_started).map(|binary| binary.version)
 }
 
-/// What the live plan has its host do.
+/// Returns the step that the active plan is running on the node, and how long it has run. Returns
+/// `None` if there is none or the host is unreachable.
 fn in_plan(node: &Node, state: &State) -> Option<(&'static str, Option<u64>)> {
     let progress = state.live_plan_of(&node.node)?.nodes.get(&node.node)?;
     let step = match &progress.status {
@@ -379,17 +390,19 @@ fn in_plan(node: &Node, state: &State) -> Option<(&'static str, Option<u64>)> {
     node.reachable.then(|| (waiting::doing(step), Some(for_ms)))
 }
 
-/// What its own file asks for and does not hold, while the new release is watched there.
+/// Returns the check from the host's own configuration that is failing while the node soaks.
 fn objection<'a>(node: &Node, hosts: &'a Hosts, state: &State) -> Option<&'a str> {
     let progress = state.live_plan_of(&node.node)?.nodes.get(&node.node)?;
     let step = Some(progress::Step::Soaking);
     let soaks =
         matches!(&progress.status, progress::Status::Updating { step: now } if *now == step);
     let sample = hosts.get(&node.node).filter(|_| soaks)?.sample.as_ref()?;
-    // `explain` has the rest.
+    // Keep only the part before the colon. `explain` shows the details.
     sample.remarks.trouble.as_deref()?.split(": ").next()
 }
 
+/// Describes a node from its health alone, and returns how long it has been in that state. Used
+/// when no plan step applies.
 fn by_itself(node: &Node, hosts: &Hosts, state: &State) -> (&'static str, Option<u64>) {
     let host = hosts.get(&node.node);
     let progress = state
@@ -434,7 +447,8 @@ impl NotBegun {
 
 impl NewestUpdate {
     fn of(plan: &Plan, state: &State, wall_ms: u64) -> Self {
-        // A rollback that was refused in its rehearsal has changed nothing.
+        // Ignore a rollback that failed before any node received a permit, such as in its
+        // rehearsal. It changed nothing.
         let was_refused = |other: &Plan| {
             other.status == Status::Failed && other.nodes.values().all(|node| !node.permitted)
         };

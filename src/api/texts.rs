@@ -1,17 +1,19 @@
-//! Texts of requests that are read by hand, so that each way of being malformed has its own code: here they are
-//! only described.
+//! Marker types that describe string fields in the OpenAPI document.
+//!
+//! The server receives these fields as plain strings and parses them itself, so that each kind of
+//! malformed value gets its own error code. The types here only supply the schema.
 
 use crate::base::text::described_as_text;
 
-/// How long a token is good, or a hold or drain lasts.
+/// The lifetime of a token, hold or drain.
 pub struct Lifetime;
-/// Of a release.
+/// A release's version.
 pub struct Version;
-/// Of a release's binary.
+/// The URL of a release's binary.
 pub struct Url;
-/// Under which a value is cached.
+/// The key of a cached value.
 pub struct CacheKey;
-/// Who holds rolls.
+/// The owner of a hold.
 pub struct Holder;
 
 described_as_text!(

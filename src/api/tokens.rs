@@ -1,4 +1,5 @@
-//! Tokens, without their secrets, and who asks. A secret is in one answer only: the one to the request that made it.
+//! Request and response types for API tokens and the caller's identity. A token's secret appears
+//! only in the response to the request that generated it.
 
 use std::fmt;
 
@@ -116,6 +117,7 @@ impl From<&Principal> for Whoami {
     }
 }
 
+// Implemented manually so that the secret is never printed.
 impl fmt::Debug for TokenMade {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "TokenMade({})", self.id)

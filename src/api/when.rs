@@ -1,4 +1,5 @@
-//! Wall-clock milliseconds as RFC 3339, for people and programs; and moments as people give them.
+//! Converts between Unix milliseconds and RFC 3339 timestamps, and parses points in time that users
+//! enter.
 
 use std::fmt;
 use std::str::FromStr;
@@ -9,7 +10,7 @@ use time::format_description::well_known::Rfc3339;
 use crate::base::duration::Millis;
 use crate::base::text::described_as_text;
 
-/// A moment that somebody names: so long ago, or a time.
+/// A point in time entered by a user: a duration before now, or an absolute timestamp.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Moment {
     Ago(Millis),
@@ -40,7 +41,7 @@ impl FromStr for Moment {
         if let Ok(ago) = text.parse() {
             return Ok(Self::Ago(ago));
         }
-        // What is left out is filled in, up to the offset.
+        // Fill in the omitted time of day, seconds and UTC offset.
         let rest = match text.len() {
             10 => "T00:00:00Z",
             16 => ":00Z",
@@ -64,13 +65,14 @@ impl fmt::Display for Moment {
     }
 }
 
-/// The way back from [`rfc3339`].
+/// Parses an RFC 3339 timestamp into Unix milliseconds.
 pub fn wall_ms(text: &str) -> Option<u64> {
     let at = OffsetDateTime::parse(text, &Rfc3339).ok()?;
     u64::try_from(at.unix_timestamp_nanos() / 1_000_000).ok()
 }
 
-/// `None` for a time that no calendar has, and for zero: an entry before the log's clock began.
+/// Formats Unix milliseconds as RFC 3339. Returns `None` if the time is out of range, or if it is
+/// zero, which marks an entry from before the replicated clock started.
 pub fn rfc3339(wall_ms: u64) -> Option<String> {
     if wall_ms == 0 {
         return None;

@@ -1,11 +1,11 @@
-//! What the API said instead of success, and whether asking again may help.
+//! Error responses from the API, and which of them are worth retrying.
 
 use reqwest::Response;
 use serde_json::json;
 
 use crate::api::problem::Problem;
 
-/// What the API said instead of success.
+/// An error response from the API.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Refused {
     pub status: u16,
@@ -13,34 +13,37 @@ pub struct Refused {
 }
 
 impl Refused {
-    /// No leader to be seen from that member, and nothing was changed.
+    /// Returns true if the member could not reach a leader. Nothing was changed.
     pub fn is_leaderless(&self) -> bool {
         matches!(self.body.code.as_str(), "no_leader" | "quorum_lost")
     }
 
+    /// Returns true if the write may or may not have been committed.
     pub fn is_unknown(&self) -> bool {
         self.body.code == "outcome_unknown"
     }
 
-    /// Other people must say yes first.
+    /// Returns true if the plan still needs approvals.
     pub fn is_not_approved(&self) -> bool {
         self.body.code == "not_approved"
     }
 
-    /// A node is still in the hands of its host, or the members change.
+    /// Returns true if a host is still working on its node, or a membership change is in progress.
     pub fn is_not_ready(&self) -> bool {
         self.body.code == "cluster_not_ready"
     }
 
-    /// The plan has another revision by now.
+    /// Returns true if the plan's revision has changed since the caller read it.
     pub fn is_outdated(&self) -> bool {
         self.body.code == "revision_mismatch"
     }
 
+    /// Returns true if the member is still downloading the release's archive.
     pub fn is_under_way(&self) -> bool {
         self.body.code == "being_fetched"
     }
 
+    /// Returns true if the same request may succeed later or on another member.
     pub fn is_worth_retrying(&self) -> bool {
         matches!(self.status, 429)
             || self.is_under_way()
@@ -56,9 +59,10 @@ impl Refused {
     }
 }
 
+/// Reads an error response.
 pub async fn refused(response: Response) -> Refused {
     let status = response.status();
-    // Something between here and the member may have answered in its own words.
+    // A proxy may have responded with a body in its own format.
     let body = response.json().await.unwrap_or_else(|_| Problem {
         success: false,
         error: format!("unexpected response: HTTP {status}"),

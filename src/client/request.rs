@@ -1,4 +1,4 @@
-//! What is sent for one call, however often it is tried.
+//! One API request, serialized once so that every retry sends the same bytes.
 
 use reqwest::Method;
 use serde::Serialize;
@@ -7,7 +7,7 @@ pub(super) struct Request<'a> {
     pub method: Method,
     pub path: &'a str,
     pub body: Option<Vec<u8>>,
-    /// Of a write.
+    /// The idempotency key. Set only for writes.
     pub key: Option<String>,
 }
 
@@ -25,7 +25,7 @@ impl<'a> Request<'a> {
         Self {
             method: Method::POST,
             path,
-            // Requests are plain data with text keys, which JSON always holds.
+            // Requests are plain data with string keys, so serialization cannot fail.
             body: Some(serde_json::to_vec(body).unwrap_or_default()),
             key,
         }

@@ -1,4 +1,4 @@
-//! What all handlers share: the core, the limits, and how long they wait.
+//! The state and limits that all HTTP handlers share.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -16,18 +16,23 @@ use crate::access::principal::Principal;
 use crate::control::cache::Cache;
 use crate::control::service::Service;
 
-/// Plans and tokens are far smaller; artifacts do not come this way.
+/// The maximum size of a JSON request body. Real requests are far smaller, and uploads are streamed
+/// instead.
 pub const BODY_MAX: usize = 1 << 20;
-/// A client that needs longer for a small body holds a connection for nothing.
+/// The timeout for reading a JSON request body, so that a slow client cannot tie up a connection.
 pub const BODY_TIME_MAX: Duration = Duration::from_secs(10);
-/// Each holds a connection and reads the journal on every change.
+/// The maximum number of open event streams. Each holds a connection and reads the journal on every
+/// state change.
 pub const WATCHERS_MAX: usize = 256;
-/// Longest `?wait`: a plan's own deadlines are half an hour each.
+/// The longest `?wait`. It is this long because a single deadline of a plan can be half an hour.
 pub const WAIT_MAX: Duration = Duration::from_secs(6 * 3_600);
 
+/// The state shared by all requests to one daemon.
 pub struct Api {
+    /// The interface for reading the cluster state and submitting commands.
     pub core: Arc<dyn Service>,
     pub cache: Cache,
+    /// One permit per open event stream.
     pub watchers: Arc<Semaphore>,
     pub(super) shared: Shared,
     pub(super) names: Names,
@@ -59,7 +64,8 @@ impl Api {
         })
     }
 
-    /// Counts one request of `who`; `None` is everybody who is nobody.
+    /// Counts one request against the caller's rate limit. Unauthenticated callers (`None`) share
+    /// one bucket.
     pub fn admit(&self, who: Option<&Principal>) -> Result<(), Problem> {
         let name = who.map_or_else(|| "nobody".to_owned(), Principal::to_string);
         let now_ms = u64::try_from(self.since.elapsed().as_millis()).unwrap_or(u64::MAX);

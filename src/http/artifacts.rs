@@ -1,4 +1,5 @@
-//! Programs that a person sends to a member, from where a plan brings them to every node, and those that it has.
+//! Routes that upload a binary to this member and download one from it. A plan can use an upload as
+//! its source, and the other nodes then fetch it from this member.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -42,7 +43,7 @@ impl RequestBody for Upload {
         Named::of::<Program>()
     }
 
-    /// Goes on while it arrives.
+    /// Wraps the body as a stream, so that the file is never buffered in memory.
     async fn read(_: &mut Call, body: Body) -> Result<Self, Problem> {
         let size = body.size_hint().exact().ok_or_else(|| {
             let problem = Kind::MalformedBody.problem("the upload has no content length");
@@ -54,7 +55,8 @@ impl RequestBody for Upload {
     }
 }
 
-/// With a `version`, the cluster remembers it as that.
+/// Stores an upload. If the request has `?version`, also records the upload in the cluster state
+/// under that version.
 async fn keep(call: Call, upload: Upload) -> Result<Artifact, Problem> {
     let sha256 = digest(&call)?;
     let core = &call.api.core;
@@ -91,10 +93,11 @@ fn digest(call: &Call) -> Result<Digest, Problem> {
     digest.map_err(|what| Kind::MalformedSha256.problem(what))
 }
 
+/// A streamed response with a file, or one byte range of it.
 struct Sent {
     body: Body,
     size: u64,
-    /// `None`: all of it.
+    /// The requested byte range, or `None` for the whole file.
     part: Option<Range<u64>>,
 }
 
@@ -123,7 +126,7 @@ impl Respond for Sent {
                     format!("bytes {start}-{}/{size}", end - 1),
                 ),
         };
-        // Its headers are words and numbers.
+        // The header values are plain ASCII, so building the response cannot fail.
         answer.body(body).unwrap_or_default()
     }
 }
@@ -165,7 +168,9 @@ async fn send(call: Call) -> Result<Sent, Problem> {
     Ok(Sent { body, size, part })
 }
 
-/// Empty where the file has none of them. `None`: it is not one range of bytes, and is passed over (RFC 9110, 14.2).
+/// Parses a `Range` header and clamps it to the file. The result is empty if the range is outside
+/// the file. Returns `None` if the header is not a single byte range, in which case it is ignored
+/// (RFC 9110, section 14.2).
 fn range(asked: &str, size: u64) -> Option<Range<u64>> {
     Some(match asked.strip_prefix("bytes=")?.split_once('-')? {
         ("", count) => size.saturating_sub(count.parse().ok()?)..size,

@@ -1,5 +1,5 @@
-//! Who asks: the holder of a token, or somebody with the host's control socket. Nothing is decided here
-//! about what they may do.
+//! Authenticates a request by its bearer token, its session cookie or its use of the control
+//! socket. Roles are checked in `router`.
 
 use axum::http::{HeaderMap, header};
 use subtle::ConstantTimeEq as _;
@@ -14,16 +14,20 @@ use crate::access::token::{Permission, Token};
 use crate::base::digest::Digest;
 use crate::machine::state::State;
 
-/// Through which listener a request came.
+/// The listener on which a request arrived.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Entrance {
     Network,
-    /// Guarded by file permissions: whoever opens it acts as the host.
+    /// The local Unix socket, protected by file permissions. A caller without a token acts as the
+    /// host.
     ControlSocket {
+        /// The login name of the connected user, if known.
         person: Option<String>,
     },
 }
 
+/// Identifies the caller. A bearer token takes precedence over a session cookie, and both over the
+/// control socket's host identity.
 pub fn principal(
     api: &Api,
     entrance: Entrance,
@@ -44,12 +48,13 @@ pub fn principal(
             return Err(unauthorized("the request has no token"));
         }
     };
-    // The log's clock stands while nothing is appended, and the host's own may have been set back.
+    // Use the later clock: the replicated clock stops while the log is idle, and the host's clock
+    // may have been set back.
     let now_wall_ms = own_wall_ms.max(state.head.clock.wall_ms);
     holder(&hash, state, now_wall_ms)
 }
 
-/// The token that a request carries.
+/// Returns the request's bearer token, if it has one.
 pub fn bearer(headers: &HeaderMap) -> Result<Option<Secret>, Problem> {
     let Some(given) = headers.get(header::AUTHORIZATION) else {
         return Ok(None);
@@ -61,7 +66,8 @@ pub fn bearer(headers: &HeaderMap) -> Result<Option<Secret>, Problem> {
     Ok(Some(Secret::from(secret.trim())))
 }
 
-/// For what goes on after its request was admitted: `None` once the token has ended.
+/// Rechecks the caller of a long-running request, such as an event stream. Returns `None` once its
+/// token has expired or been revoked.
 pub fn still_good(principal: &Principal, state: &State, own_wall_ms: u64) -> Option<()> {
     let Principal::Token { id, .. } = principal else {
         return Some(());
@@ -72,7 +78,7 @@ pub fn still_good(principal: &Principal, state: &State, own_wall_ms: u64) -> Opt
 }
 
 fn holder(hash: &Digest, state: &State, now_wall_ms: u64) -> Result<Principal, Problem> {
-    // All are compared, each in constant time: how long it takes tells nothing about any hash.
+    // Compare against every token in constant time, so that timing reveals nothing about any hash.
     let found = state.tokens.values().fold(None, |found, token: &Token| {
         let same = token.hash.as_bytes().ct_eq(hash.as_bytes());
         if bool::from(same) { Some(token) } else { found }
@@ -89,7 +95,7 @@ fn holder(hash: &Digest, state: &State, now_wall_ms: u64) -> Result<Principal, P
             id: id.clone(),
             role: *role,
         }),
-        // A join token opens the member listener's door and no other.
+        // A join token is valid only on the peer listener, so it is treated as unknown here.
         Some(_) | None => Err(unauthorized("the token is unknown or was rotated")),
     }
 }

@@ -1,4 +1,8 @@
-//! Plans that are created and executed by one request. What would be refused is refused before anything is written.
+//! Routes that create and execute a plan in one request: drain, continue, supersede and scope
+//! cutover.
+//!
+//! The plan is previewed first, so a request that would be rejected fails before anything is
+//! written.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -21,7 +25,8 @@ use crate::plans::plan::{self, Direction, Status};
 use crate::plans::spec;
 use crate::plans::strategy::Strategy;
 
-/// The new plan. It is `Pending` where it needs approvals, or waits until the one before has ended: `POST /execute` then.
+/// The new plan. It stays `Pending` if it needs approvals or the plan that it supersedes has not
+/// ended yet. The client then starts it with `POST /execute`.
 type Begun = New<201, PlanWritten>;
 
 routes! {
@@ -68,7 +73,7 @@ async fn supersede(call: Call, body: CreatePlan) -> Result<Begun, Problem> {
         Status::Paused { of, .. } => of == Direction::Forward,
         _ => matches!(plan.status, Status::Pending | Status::InProgress),
     };
-    // Of a drain somebody still works on the host.
+    // A drain cannot be superseded, because an operator may still be working on the host.
     let can_be = goes_forward && plan.kind != spec::Kind::Drain;
     if !can_be && !is_repeated(&call, &state) {
         return Err(wrong_status(plan, "be superseded"));
@@ -85,7 +90,10 @@ async fn cut_over(call: Call, body: CreatePlan) -> Result<Begun, Problem> {
     begin(&call, CreatePlan { scope, ..body }, None).await
 }
 
-/// The request's key is the creation's. Sent again, it finds that plan and does what is left.
+/// Creates and executes a plan, cancelling the plan that it supersedes, if any.
+///
+/// The request's idempotency key applies to the creation. A retry therefore finds the same plan and
+/// performs the remaining steps.
 async fn begin(call: &Call, body: CreatePlan, instead: Option<PlanId>) -> Result<Begun, Problem> {
     let asked = create::asked(call, body).await?;
     let is_new = !is_repeated(call, &call.read().await?.state);
@@ -100,6 +108,8 @@ async fn begin(call: &Call, body: CreatePlan, instead: Option<PlanId>) -> Result
     Ok(New { is_new, body })
 }
 
+/// Previews the plan, and fails if it would be rejected or a node cannot fetch its release. A
+/// conflict with the superseded plan is expected and ignored.
 async fn check(call: &Call, asked: &Asked, instead: Option<PlanId>) -> Result<(), Problem> {
     let preview = call.api.core.preview(asked.spec.clone()).await?;
     match preview.refused {
@@ -114,7 +124,8 @@ async fn check(call: &Call, asked: &Asked, instead: Option<PlanId>) -> Result<()
     })
 }
 
-/// A plan that is refused after all, since somebody else was quicker, does not stay behind.
+/// Executes the new plan. If that is rejected despite the preview, for example because another
+/// operator started a plan first, cancels the new plan so that it is not left pending.
 async fn execute(call: &Call, plan: PlanId, instead: Option<PlanId>) -> Result<(), Problem> {
     let executed = async {
         if let Some(plan) = instead {
@@ -122,7 +133,8 @@ async fn execute(call: &Call, plan: PlanId, instead: Option<PlanId>) -> Result<(
         }
         let execute = ExecutePlan {
             plan,
-            // What a colleague edited meanwhile is not what was asked for.
+            // If another operator has edited the plan since its creation, it is no longer what this
+            // caller requested.
             revision: Some(1),
             basis: None,
         };
@@ -142,6 +154,7 @@ async fn execute(call: &Call, plan: PlanId, instead: Option<PlanId>) -> Result<(
     }
 }
 
+/// Returns true if the cluster has already seen this request's idempotency key.
 fn is_repeated(call: &Call, state: &State) -> bool {
     let key = call.request.as_ref().map(|request| request.key.clone());
     key.is_some_and(|key| state.requests.contains_key(&(call.principal.clone(), key)))

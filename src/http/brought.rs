@@ -1,4 +1,6 @@
-//! The release that an update brings: from the trusted repository, from a URL, or as it was uploaded or rolled before.
+//! Resolves the version, URL and digest in an update request to a `Release`.
+//!
+//! The release comes from the trusted repository, from a URL, or from an earlier upload or plan.
 
 use semver::Version;
 
@@ -21,7 +23,8 @@ use crate::plans::spec::Release;
 use crate::plans::version;
 use crate::releases::repository::{Metadata, Repository};
 
-/// What an update brings.
+/// Resolves the release that `body` asks for. Also returns the repository's metadata if it is newer
+/// than the copy in the cluster state.
 pub async fn release(
     call: &Call,
     body: &CreatePlan,
@@ -37,7 +40,7 @@ pub async fn release(
     };
     let reading = call.read().await?;
     let state = &reading.state;
-    // Before anybody is asked whether to go on.
+    // Check this early, so that a preview fails before the operator is asked to confirm.
     approvals::check_maker(state, &call.principal)?;
     let (mut release, metadata) = match state.repositories.get(&()).cloned() {
         Some(repository) => signed(call, state, repository, version, at, given).await?,
@@ -51,7 +54,8 @@ pub async fn release(
     Ok((release, metadata))
 }
 
-/// The release repository says where it is and what must arrive.
+/// Resolves a release against the trusted repository, whose signed metadata gives its URL and
+/// digest. An unsigned release is accepted only if this host allows it.
 async fn signed(
     call: &Call,
     state: &State,
@@ -62,7 +66,8 @@ async fn signed(
 ) -> Result<(Release, Option<Metadata>), Problem> {
     let (read, unread) = match (releases::newest(call, repository.clone()).await, &at) {
         (Ok(read), _) => read,
-        // Every host says for itself whether it runs what nobody can judge any more.
+        // The repository's metadata cannot be verified, but the request has a URL. Each host
+        // decides for itself whether to run the release.
         (Err(_), Some(at)) => {
             let release = at_url(call, state, version, at.clone(), given);
             return Ok((release.await?, None));
@@ -70,21 +75,21 @@ async fn signed(
         (Err(problem), None) => return Err(problem),
     };
     let found = match given {
-        // What was named by its digest has its version checked by every host.
+        // Match on the digest alone. Every host checks the version later.
         Some(given) => read.releases.iter().find(|listed| listed.sha256 == given),
         None => read.find(&version),
     };
     let is_known = read.metadata.versions == repository.metadata.versions;
     let metadata = Some(read.metadata.clone()).filter(|_| !is_known);
     if let Some(listed) = found {
-        // Who names a digest knows which one is meant.
+        // An explicit digest is unambiguous, so only check that the release is allowed to run.
         let may = match given {
             None => read.may_begin(listed, releases::running(state)),
             Some(_) => listed.may_run(),
         };
         may?;
         let own = listed.release();
-        // Wherever it lies, the same must arrive.
+        // The request may override the URL, but the signed digests still apply.
         let url = match (at, archive_at(&own.url)) {
             (Some(at), Some(archive)) => in_archive(&at, &archive),
             (at, _) => at.unwrap_or(own.url),
@@ -130,7 +135,8 @@ fn not_signed(read: &Read, version: &Version, url: &str, is_reached: bool) -> Pr
     }
 }
 
-/// At that URL; else as it was uploaded or rolled before, or where this cluster's releases lie.
+/// Resolves a release when no repository is trusted. Tries the request's URL, then earlier uploads
+/// and plans, then the cluster's `release_source`.
 async fn unsigned(
     call: &Call,
     state: &State,
@@ -161,7 +167,7 @@ async fn unsigned(
     }
 }
 
-/// Of the upload of this version and the plans for it, the newest.
+/// Returns the most recent release with this version among the uploads and plans.
 fn known<'a>(state: &'a State, version: &Version, given: Option<Digest>) -> Option<&'a Release> {
     let is_meant = |release: &Release| {
         release.is(version) && given.is_none_or(|given| given == release.sha256)
@@ -175,6 +181,8 @@ fn known<'a>(state: &'a State, version: &Version, given: Option<Digest>) -> Opti
     rolled.or(uploaded.map(|one| &one.release))
 }
 
+/// Builds an unsigned release from a URL. If the request has no digest, uses the one published next
+/// to the file.
 async fn at_url(
     call: &Call,
     state: &State,
@@ -182,7 +190,8 @@ async fn at_url(
     url: String,
     given: Option<Digest>,
 ) -> Result<Release, Problem> {
-    // Nothing is read there, or asked for, that would be refused afterwards.
+    // Check the allowlist first, so that the daemon never reads from a URL that the plan could not
+    // use.
     check_url(state, &url)?;
     let mut sha256 = match given {
         Some(given) => given,
@@ -192,7 +201,7 @@ async fn at_url(
         }
     };
     let mut url = url;
-    // Who names the archive alone does not know the program in it.
+    // The digest is that of an archive, so download it to find the digest of the binary inside.
     if is_called_one(&url) && archive_at(&url).is_none_or(|archive| archive == sha256) {
         let program = call.api.core.program_in(url.clone(), sha256).await;
         let program = program.map_err(|why| Kind::ArtifactRefused.problem(why))?;
@@ -232,7 +241,8 @@ pub fn url(text: &str) -> Result<String, Problem> {
         _ if !parsed.username().is_empty() || parsed.password().is_some() => {
             Err(refused("must not contain a username or password"))
         }
-        // Whether an origin is allowed is the core's to say; a file's is this host's own.
+        // Only the syntax is checked here. The cluster's allowlist decides on origins, and each
+        // host decides on local files.
         "http" | "https" if parsed.has_host() => Ok(text.to_owned()),
         "file" | "upload" => Ok(text.to_owned()),
         _ => Err(refused("must use the http, https or file scheme")),

@@ -1,4 +1,5 @@
-//! Values that programs keep at a member, and the word that they were changed.
+//! Routes for the value cache. Each member stores its own values, and invalidations are replicated
+//! to all members.
 
 use super::call::{Call, clipped};
 use super::error::Problem;
@@ -15,7 +16,8 @@ routes! {
     POST "/cache/invalidations" Operator "Invalidate values older than a cache epoch on every member" invalidate;
 }
 
-/// Never by this member's own state alone: cut off from the others, it does not hear that a value was changed.
+/// Reads a value. The invalidation floor comes from a linearizable read by default, because a
+/// partitioned member would miss invalidations and serve a stale value.
 async fn get(call: Call) -> Result<Cached, Problem> {
     let key = key(call.param("key"))?;
     let floor = call.read().await?.state.cache_floor(&key);
@@ -30,6 +32,7 @@ async fn get(call: Call) -> Result<Cached, Problem> {
     })
 }
 
+/// Stores a value, unless its epoch has already been invalidated.
 async fn put(call: Call, body: Keep) -> Result<Done, Problem> {
     let key = key(call.param("key"))?;
     let floor = call.read().await?.state.cache_floor(&key);

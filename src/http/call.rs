@@ -1,5 +1,7 @@
-//! One admitted request as a handler sees it, and the readings of its parts. What cannot be read is the
-//! client's mistake and never reaches the core.
+//! `Call`, the authenticated request that a handler receives, and parsers for its path, query and
+//! headers.
+//!
+//! Malformed input is rejected here as a client error and never reaches `control::service`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -30,6 +32,8 @@ use crate::machine::submission::RequestKey;
 
 pub type Answer = Result<Response<Body>, Problem>;
 
+/// An authenticated and authorized request, with helpers to read the cluster state and submit
+/// commands for its caller.
 pub struct Call {
     pub api: Arc<Api>,
     pub arrived: Instant,
@@ -39,17 +43,17 @@ pub struct Call {
     pub params: BTreeMap<String, String>,
     pub headers: HeaderMap,
     pub query: Query,
-    /// Of a write: why it is made.
+    /// The `X-Reason` header of a write.
     pub reason: Option<String>,
-    /// Of a write whose body was read: makes repeating it safe.
+    /// The idempotency key of a write. Set once the body has been read.
     pub request: Option<RequestKey>,
 }
 
-/// The parameters after the question mark, each known and given once.
+/// The query parameters. Each is accepted by the route and appears only once.
 pub struct Query(BTreeMap<String, String>);
 
 pub fn json(status: StatusCode, body: &impl Serialize) -> Response<Body> {
-    // What is answered is plain data with text keys, which JSON always holds.
+    // Responses are plain data with string keys, so serialization cannot fail.
     let body = serde_json::to_vec(body).unwrap_or_default();
     let mut response = Response::new(Body::from(body));
     *response.status_mut() = status;
@@ -71,19 +75,24 @@ impl Call {
         self.params.get(name).map_or("", String::as_str)
     }
 
+    /// Reads the cluster state with the requested consistency, which defaults to linearizable.
     pub async fn read(&self) -> Result<Reading, Problem> {
         Ok(self.api.core.read(self.query.consistency()?).await?)
     }
 
-    /// `None` once this request has waited as long as one may without a quorum. For whatever comes after a
-    /// first read or write, which had all that time to itself.
+    /// Runs a future until the request's deadline, and returns `None` on timeout.
+    ///
+    /// The deadline is the longest that a request may wait without a quorum, measured from its
+    /// arrival. Use this for work after the first read or write, which may already have used all of
+    /// that time.
     pub async fn in_time<T>(&self, rest: impl Future<Output = T>) -> Option<T> {
         let end = self.arrived + self.api.core.answer_within();
         timeout_at(end, rest).await.ok()
     }
 
-    /// A state that includes what this request wrote, and true; or this member's own, when no quorum
-    /// confirms one in time. What was committed stays so either way.
+    /// Reads a state that includes this request's writes, and returns it with `true`. If no quorum
+    /// confirms the read in time, returns the local state with `false`. A committed write stays
+    /// committed either way.
     pub async fn read_back(&self) -> Result<(Reading, bool), Problem> {
         let core = &self.api.core;
         match self.in_time(core.read(Consistency::Linearizable)).await {
@@ -92,19 +101,21 @@ impl Call {
         }
     }
 
-    /// What the leader heard of every host, as far as it says so in time.
+    /// Returns the leader's view of every host, or an empty map if it does not respond in time.
     pub async fn hosts(&self) -> Hosts {
         self.in_time(self.api.core.hosts())
             .await
             .unwrap_or_default()
     }
 
+    /// Submits the request's main command under its idempotency key.
     pub async fn submit(&self, command: impl Into<Command>) -> Result<Reply, Problem> {
         self.submit_keyed(command.into(), self.request.clone())
             .await
     }
 
-    /// Before what the request is about: its key is for that.
+    /// Submits an auxiliary command without the idempotency key, which is reserved for the
+    /// request's main command.
     pub async fn submit_beside(&self, command: impl Into<Command>) -> Result<Reply, Problem> {
         self.submit_keyed(command.into(), None).await
     }
@@ -123,7 +134,8 @@ impl Call {
         Ok(self.api.core.submit(call).await?)
     }
 
-    /// Takes the client's key for a write with this body.
+    /// Stores the `Idempotency-Key` of a write, with a digest of the method, URI and body. The
+    /// digest detects a key that is reused for a different request.
     pub fn key_over(&mut self, body: &[u8]) -> Result<(), Problem> {
         let given = self.headers.get("idempotency-key");
         let Some(given) = given.filter(|_| self.method != Method::GET) else {
@@ -146,7 +158,7 @@ impl Call {
         Ok(())
     }
 
-    /// The revision of `If-Match`, if one is given.
+    /// Returns the plan revision in the `If-Match` header, if there is one.
     pub fn if_match(&self) -> Result<Option<u64>, Problem> {
         let Some(given) = self.headers.get(header::IF_MATCH) else {
             return Ok(None);
@@ -158,14 +170,15 @@ impl Call {
     }
 }
 
-/// The header `X-Reason`, UTF-8.
+/// Parses the `X-Reason` header as UTF-8.
 pub fn reason(headers: &HeaderMap) -> Result<Option<String>, Problem> {
     let Some(given) = headers.get("x-reason") else {
         return Ok(None);
     };
     let refused = |_| Kind::MalformedReason.problem("the X-Reason header is not valid UTF-8");
     let text = std::str::from_utf8(given.as_bytes()).map_err(refused)?;
-    // Not left to the log alone: a repeated request is answered without another look at its reason.
+    // The state machine also checks the length, but it returns the stored result of a repeated
+    // request without checking the reason again.
     if text.chars().count() > REASON_LENGTH_MAX {
         let limit = REASON_LENGTH_MAX;
         return Err(Refusal::ReasonTooLong { limit }.into());
@@ -174,7 +187,7 @@ pub fn reason(headers: &HeaderMap) -> Result<Option<String>, Problem> {
 }
 
 impl Query {
-    /// Refuses parameters that the route does not know.
+    /// Parses a query string, rejecting unknown and duplicate parameters.
     pub fn of(text: &str, route: &Route) -> Result<Self, Problem> {
         let mut found = BTreeMap::new();
         for (name, value) in url::form_urlencoded::parse(text.as_bytes()) {
@@ -223,7 +236,7 @@ impl Query {
         })
     }
 
-    /// Entries on a page: 100 unless asked otherwise, 1,000 at most.
+    /// Returns the page size: 100 by default, and at most 1,000.
     pub fn limit(&self) -> Result<usize, Problem> {
         let asked: Option<usize> = self.parsed("limit", Kind::MalformedParameter)?;
         match asked.unwrap_or(100) {
@@ -255,7 +268,8 @@ pub fn node_name(text: &str) -> Result<NodeName, Problem> {
     })
 }
 
-/// An empty list goes on to the core, which refuses it.
+/// Parses a list of node names, rejecting duplicates. An empty list is passed on, and the state
+/// machine rejects it.
 pub fn named_nodes(names: &[String]) -> Result<BTreeSet<NodeName>, Problem> {
     if names.len() > NODES_MAX {
         let what = format!(
@@ -281,7 +295,7 @@ pub fn duration(text: &str) -> Result<Millis, Problem> {
     text.parse().map_err(refused)
 }
 
-/// Some time, and not more than that.
+/// Checks that a duration is greater than zero and at most `longest`.
 pub fn within(time: Millis, longest: Millis) -> Result<Millis, Problem> {
     if time.0 > 0 && time <= longest {
         return Ok(time);
@@ -300,7 +314,7 @@ pub fn malformed_body(error: &serde_json::Error) -> Problem {
     Kind::MalformedBody.problem(format!("invalid request body: {text}"))
 }
 
-/// What a client sent, short enough to be sent back.
+/// Truncates client input so that it can be quoted in an error message.
 pub fn clipped(text: &str) -> String {
     text.chars().take(80).collect()
 }

@@ -1,4 +1,5 @@
-//! The API's own certificate, as its files say now: whoever renews certificates replaces the files and knows of no daemon.
+//! The API's TLS certificate, reloaded from its files. Renewal tools can replace the files without
+//! notifying or restarting the daemon.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, RwLock};
@@ -13,6 +14,7 @@ use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use tokio_rustls::TlsAcceptor;
 
+/// A certificate and private key that can be reloaded while the listener is running.
 #[derive(Debug)]
 pub struct Certificate {
     certificate: PathBuf,
@@ -28,7 +30,7 @@ struct Read {
 }
 
 impl Certificate {
-    /// Blocking. The error says what is wrong with which file.
+    /// Loads the certificate and key. The error names the file at fault. Blocks on file I/O.
     pub fn read(certificate: &Path, key: &Path) -> Result<Arc<Self>, String> {
         Ok(Arc::new(Self {
             now: RwLock::new(Read::both(certificate, key)?),
@@ -37,8 +39,9 @@ impl Certificate {
         }))
     }
 
-    /// Takes new files into use; true when they are new. What cannot be used, such as a pair of which only one half was
-    /// replaced yet, leaves everything as it is. Blocking.
+    /// Reloads both files, and returns true if the certificate changed. On error, for example if
+    /// only one of the files has been replaced so far, the current pair stays in use. Blocks on
+    /// file I/O.
     pub fn refresh(&self) -> Result<bool, String> {
         let read = Read::both(&self.certificate, &self.key)?;
         let mut now = self.now.write().map_err(|error| error.to_string())?;
@@ -97,7 +100,8 @@ mod tests {
     use super::*;
     use std::process::Command;
 
-    /// As certificates are renewed: by a program that writes one file after the other.
+    /// Writes a new certificate and key with an external tool, one file after the other, as a
+    /// renewal does.
     fn write(certificate: &Path, key: &Path) {
         let made = Command::new("openssl")
             .args([

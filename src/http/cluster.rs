@@ -1,5 +1,5 @@
-//! The cluster as a whole: who leads, who votes, how fresh the quorum is, at which version it is; handing
-//! leadership over, and raising the version.
+//! Routes for the cluster as a whole: status, summary, settings, leadership transfer, CA rotation
+//! and raising the cluster version.
 
 use std::collections::BTreeMap;
 
@@ -42,7 +42,8 @@ async fn show(call: Call) -> Result<Cluster, Problem> {
     })
 }
 
-/// In the words of `explain`, since only the leader knows who has done what.
+/// Returns the progress of a CA rotation. It is taken from the leader's wait reasons, because only
+/// the leader knows how far each member is.
 async fn replacing_ca(call: &Call) -> Option<String> {
     let waits = call.in_time(call.api.core.explain()).await?.ok()?;
     let mut waits = waits.into_iter();
@@ -54,20 +55,22 @@ async fn summary(call: Call) -> Result<Summary, Problem> {
     let reading = call.read().await?;
     let core = &call.api.core;
     let consensus = core.consensus();
-    // A leader that hears no majority believes in itself for a while.
+    // A leader that has lost its majority still considers itself leader for a while, so also check
+    // when a quorum last acknowledged it.
     let heard = consensus.quorum_ack_age_ms;
     let is_heard = heard.is_none_or(|age_ms| age_ms <= HEALTH_AGE_MAX.0);
     let identity = core.identity();
     let has_leader = consensus.outdated || consensus.leader.is_some() && is_heard;
     let waits = match has_leader {
-        // The leader knows it as a silent host.
+        // This member's store was replaced by an older copy. The leader would only report it as
+        // unreachable.
         true if consensus.outdated => Some(vec![waiting::outdated(&identity.node)]),
         true => call.in_time(core.explain()).await.and_then(Result::ok),
         false => None,
     };
     let seen = Seen {
         cluster: identity.cluster,
-        // Without a leader each host is asked, for a second at most.
+        // Without a leader, this queries each host directly, for at most a second.
         hosts: core.hosts().await,
         waits: waits.unwrap_or_default(),
         has_leader,
@@ -77,11 +80,12 @@ async fn summary(call: Call) -> Result<Summary, Problem> {
     Ok(Summary::of(&reading, seen))
 }
 
-/// Raises the cluster version for good: daemons that do not know it will not start any more.
+/// Raises the cluster version permanently. Daemons that do not support the new version can no
+/// longer start.
 async fn finalize(call: Call, body: Finalize) -> Result<Finalized, Problem> {
     let raise = RaiseVersion {
         to: body.version,
-        // What every member supports only the leader knows, and it fills it in.
+        // The leader fills this in, because only it knows what every member supports.
         supported: BTreeMap::new(),
     };
     let Done { changed } = call.submit(raise).await?.into();

@@ -1,4 +1,5 @@
-//! The body that describes an update, in the first seed's names, and every way in which it can be wrong.
+//! Validates a `CreatePlan` request and converts it to a plan `Spec`. Plan creation, preview and
+//! dry runs all use it.
 
 use std::collections::BTreeSet;
 
@@ -20,16 +21,18 @@ use crate::plans::spec::{self as plans, Spec};
 use crate::plans::strategy::Strategy;
 use crate::releases::repository::Metadata;
 
-/// Longer, and it is no node of this cluster any more.
+/// The longest drain. A node that is out for longer should be removed from the cluster instead.
 pub const LONGEST_DRAIN: Millis = Millis::seconds(7 * 24 * 3_600);
 
-/// A plan as it is asked for.
+/// A validated request to create a plan.
 pub struct Asked {
     pub spec: Spec,
-    /// By which every host judges the release, where the log has older ones.
+    /// The repository metadata that hosts need to verify the release. Set only if it is newer than
+    /// the copy in the cluster state.
     pub metadata: Option<Metadata>,
 }
 
+/// Validates the request, and resolves its release, nodes and strategy.
 pub async fn asked(call: &Call, body: CreatePlan) -> Result<Asked, Problem> {
     let (release, metadata) = match body.kind {
         plans::Kind::Update => {
@@ -77,7 +80,8 @@ pub async fn asked(call: &Call, body: CreatePlan) -> Result<Asked, Problem> {
     Ok(Asked { spec, metadata })
 }
 
-/// Before cluster version 2 nothing is checked, so there is nothing to accept or skip.
+/// Builds the plan's data policy. Before cluster version 2 there are no data checks to accept or
+/// skip, so the default is returned.
 pub async fn data_policy(
     call: &Call,
     accept_loss: &[String],
@@ -93,7 +97,8 @@ pub async fn data_policy(
     })
 }
 
-/// For how long a node is drained: one, since they would have to wait for each other.
+/// Returns the duration of a drain, or `None` for other kinds of plan. A drain must have exactly
+/// one node, because several would have to wait for each other.
 fn drain(body: &CreatePlan) -> Result<Option<Millis>, Problem> {
     let malformed = |what: &str| Err(Kind::MalformedBody.problem(what));
     match (body.kind, body.ttl.as_deref()) {
@@ -109,7 +114,8 @@ fn drain(body: &CreatePlan) -> Result<Option<Millis>, Problem> {
     }
 }
 
-/// Whoever names a release with a restart may think that it is rolled.
+/// Rejects release fields in a restart or drain. Ignoring them would let the caller think that the
+/// release is being rolled.
 fn brings_nothing(body: &CreatePlan) -> Result<(), Problem> {
     let names_one = body.version.is_some() || body.binary_url.is_some() || body.sha256.is_some();
     match names_one || body.back_up_data || body.irreversible {
@@ -121,7 +127,7 @@ fn brings_nothing(body: &CreatePlan) -> Result<(), Problem> {
     }
 }
 
-/// `None`: all.
+/// Resolves the request's `scope`, `nodes` and `labels` to node names. `None` means all nodes.
 async fn chosen(call: &Call, body: &CreatePlan) -> Result<Option<BTreeSet<NodeName>>, Problem> {
     let named = match &body.scope {
         Some(scope) => Some(nodes_of(&call.read().await?.state, scope)?),

@@ -1,4 +1,4 @@
-//! A plan is corrected after it was made, and what was corrected is read.
+//! Routes that edit a plan's timeouts or release source, and list its edits.
 
 use super::brought;
 use super::call::Call;
@@ -37,13 +37,15 @@ async fn edit(call: Call, body: api::EditPlan) -> Result<PlanWritten, Problem> {
         plan: id,
         deadlines,
         source,
-        // What is not given was read above, and must not undo a colleague's edit since.
+        // Omitted fields were filled in from the plan read above. Require that revision, so that
+        // this edit cannot undo a concurrent one.
         revision: asked.or(Some(plan.revision)),
     };
     call.submit(command).await?;
     Ok(written(&call, id).await)
 }
 
+/// Resolves the plan's new URL and digest, and checks that hosts can fetch from a changed URL.
 async fn source(
     call: &Call,
     plan: &Plan,
@@ -72,7 +74,7 @@ async fn source(
     Ok(Source { url, sha256 })
 }
 
-/// It is judged like the release of a new plan.
+/// Resolves a file with a different digest, applying the same checks as for a new plan.
 async fn other_file(
     call: &Call,
     was: &Release,
@@ -108,7 +110,8 @@ async fn other_file(
     Ok(is)
 }
 
-/// A slip of the finger would else end the plan that was to be saved.
+/// Rejects a URL that no reachable host can fetch. Otherwise a typo would fail the plan that the
+/// edit was meant to rescue.
 async fn check_reached(call: &Call, plan: &Plan, release: &Release) -> Result<(), Problem> {
     check_url(&call.read().await?.state, &release.url)?;
     let spec = Spec {
@@ -119,7 +122,7 @@ async fn check_reached(call: &Call, plan: &Plan, release: &Release) -> Result<()
         data: plan.data.clone().unwrap_or_default(),
     };
     let waves = call.api.core.preview(spec).await?.waves;
-    // A host that is silent says neither yes nor no.
+    // Ignore unreachable hosts, which reported neither success nor failure.
     let nodes = waves.into_iter().flatten();
     let looked = nodes.filter(|node| node.disk_free_bytes.is_some());
     let errors: Option<Vec<String>> = looked.map(|node| node.artifact_error).collect();

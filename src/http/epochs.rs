@@ -1,5 +1,7 @@
-//! Epochs: one of who is who, which ends when a member, an administrator or the trusted root changes, and one that ends
-//! with each snapshot. Who replaces an administrator.
+//! Routes for epochs and for replacing an administrator.
+//!
+//! The identity epoch ends when a member, an administrator or the trusted root changes. The
+//! snapshot epoch ends with each state snapshot.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -91,7 +93,8 @@ async fn advance(call: Call, body: Advance) -> Result<Done, Problem> {
     Ok(call.submit(commands::AdvanceEpoch { from }).await?.into())
 }
 
-/// Its signatures are what gives the right to it, not who brings them.
+/// Replaces an administrator. The approvers' signatures authorize this, so any viewer may submit
+/// it.
 async fn replace(call: Call, body: ReplaceAdmin) -> Result<Done, Problem> {
     let ReplaceAdmin {
         old,

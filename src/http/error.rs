@@ -1,4 +1,5 @@
-//! How an answer that is no success is made: with which status, and what unavailability looks like in it.
+//! `Problem`, the error type of all handlers, and its conversions from rejected commands and from
+//! an unavailable cluster.
 
 use axum::body::Body;
 use axum::http::{HeaderValue, Response, StatusCode, header};
@@ -15,6 +16,7 @@ use crate::machine::refusal::Refusal;
 const DETAIL_ALIASES: [(&str, &str); 1] = [("blocked", "red")];
 const OUTCOME_UNKNOWN: &str = "outcome_unknown";
 
+/// An error response: its HTTP status, JSON body and optional `Retry-After` delay.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Problem {
     pub status: StatusCode,
@@ -43,7 +45,7 @@ impl Problem {
         }
     }
 
-    /// What to do, where more is known of it than the kind's own words say.
+    /// Replaces the error code's default remedy with a more specific one.
     pub fn help(mut self, remedy: impl Into<String>) -> Self {
         self.body.remedy = remedy.into();
         self
@@ -130,7 +132,8 @@ impl From<Refusal> for Problem {
         let status = refused::status(refusal.kind());
         let remedy = refusal.remedy();
         let mut problem = Self::new(status, refusal.code(), refusal.to_string(), remedy);
-        // Tagged from outside: one member, named as the code, with the fields inside.
+        // `Refusal` is externally tagged: an object whose only key is the code and whose value
+        // holds the fields.
         if let Ok(Value::Object(tagged)) = serde_json::to_value(&refusal)
             && let Some((_, fields)) = tagged.into_iter().next()
         {

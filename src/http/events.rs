@@ -1,5 +1,8 @@
-//! The journal as server-sent events: a plan's, one family's, or all of it. An event's id is its place in the journal,
-//! the same on every member, so a client that lost one member goes on at another with `Last-Event-ID`.
+//! Streams the journal as server-sent events: all records, one family of facts, or those of one
+//! plan.
+//!
+//! An event's ID is its journal position, which is the same on every member. A client that loses
+//! its connection can therefore resume on another member with `Last-Event-ID`.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -31,9 +34,10 @@ use crate::journal::family::Family;
 use crate::journal::record::Record;
 use crate::plans::plan::Plan;
 
-/// Records read at once.
+/// The number of records to read at a time.
 const PAGE: usize = 256;
-/// Who watches goes on at another member when this one is silent for much longer.
+/// The interval between keep-alive comments. A client switches to another member if it receives
+/// nothing for much longer than this.
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
 
 routes! {
@@ -44,26 +48,29 @@ routes! {
 
 struct Events(Follower);
 
+/// The state of one open event stream.
 struct Follower {
     api: Arc<Api>,
     principal: Principal,
-    /// Of a browser.
+    /// The hash of the session cookie, if a browser opened the stream.
     cookie: Option<Digest>,
-    /// `None`: it has no end.
+    /// The plan to follow. Without one, the stream has no end.
     plan: Option<PlanId>,
     family: Option<Family>,
+    /// The position of the last record read: its log index and ordinal.
     after: Option<(u64, u32)>,
     applied: Watcher,
     ready: VecDeque<Event>,
     ended: bool,
-    /// When the client last heard anything.
+    /// When anything was last sent to the client.
     said: Instant,
     _permit: OwnedSemaphorePermit,
 }
 
 async fn follow(call: Call) -> Result<Events, Problem> {
     let plan = call.plan()?;
-    // A plan just made elsewhere may not have arrived here: the linearizable read waits for it.
+    // A plan that was just created through another member may not be applied here yet. The
+    // linearizable read waits for it.
     let (reading, _) = call.read_back().await?;
     let created = reading.state.plan(plan)?.created_index;
     events(call, Some(plan), None, created.checked_sub(1))
@@ -78,13 +85,14 @@ async fn follow_cache(call: Call) -> Result<Events, Problem> {
     from_now(call, Some(Family::CacheInvalidated)).await
 }
 
-/// Unless the client says where it was.
+/// Streams records from now on, unless the request has `Last-Event-ID`.
 async fn from_now(call: Call, family: Option<Family>) -> Result<Events, Problem> {
     let (reading, _) = call.read_back().await?;
     let now = reading.state.head.applied;
     events(call, None, family, Some(now))
 }
 
+/// Opens a stream that starts after `Last-Event-ID`, or else after the log index `before`.
 fn events(
     call: Call,
     plan: Option<PlanId>,
@@ -140,8 +148,9 @@ impl Respond for Events {
 }
 
 impl Follower {
-    /// `None` ends the stream: the plan is final and all of it was sent, this member stops, or the token or
-    /// session that opened it is good no more.
+    /// Returns the next event or keep-alive. Returns `None` to end the stream when the plan has
+    /// ended and all its records were sent, the member is shutting down, or the caller's token or
+    /// session is no longer valid.
     async fn next(&mut self) -> Option<Bytes> {
         loop {
             if let Some(event) = self.ready.pop_front() {
@@ -164,14 +173,18 @@ impl Follower {
         }
     }
 
-    /// Reads a page of the journal; true when nothing is left of it. The state is let go of before anything is
-    /// waited for: one that is held is copied by the next entry.
+    /// Queues the matching records from the next page of the journal. Returns true if the stream
+    /// has caught up, and `None` if it must close.
+    ///
+    /// The state is dropped before every wait. It is copy-on-write, so holding it would make the
+    /// next log entry copy it.
     async fn read_on(&mut self) -> Option<bool> {
         let core = Arc::clone(&self.api.core);
         if let Some(cookie) = &self.cookie {
             self.api.sessions.token(cookie, core.wall_ms())?;
         }
-        // The plan's end is looked for first: a record of it that is read afterwards is not missed.
+        // Check whether the plan has ended before reading the journal, so that its last records
+        // cannot be missed.
         let ended = {
             let state = core.read(Consistency::Local).await.ok()?.state;
             auth::still_good(&self.principal, &state, core.wall_ms())?;
@@ -215,7 +228,8 @@ fn last_event(call: &Call) -> Result<Option<(u64, u32)>, Problem> {
     Ok(Some((index, ordinal)))
 }
 
-/// Facts of the plan; of its nodes while it is or was at work on them; and of who leads meanwhile.
+/// Returns true if a record belongs in the plan's stream: it is about the plan, or it was recorded
+/// during the plan and is about one of its nodes, leadership or an alarm.
 fn concerns(record: &Record, plan: &Plan) -> bool {
     let ended = plan.ended_wall_ms.unwrap_or(u64::MAX);
     let meanwhile = (plan.created_wall_ms..=ended).contains(&record.wall_ms);

@@ -12,7 +12,7 @@ use crate::api::plans::{PlanWritten, Written};
 
 pub struct Executed {
     pub written: PlanWritten,
-    /// The request waited until the plan ended or paused.
+    /// Whether the request waited until the plan ended or paused.
     pub has_waited: bool,
 }
 

@@ -1,4 +1,5 @@
-//! The whole journal of this member: sent as it is read, or checked against what the log says of its end.
+//! Routes that export this member's whole journal as a stream, and verify its hash chain against
+//! the last hash in the replicated state.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use crate::journal::fact::Fact;
 use crate::journal::record::Record;
 use crate::machine::state::JournalHead;
 
-/// Records read at once.
+/// The number of records to read at a time.
 const PAGE: usize = 1_000;
 const LINES: &str = "application/x-ndjson";
 
@@ -45,7 +46,7 @@ impl Respond for Lines {
     }
 }
 
-/// The records of the entries from `first` up to and with `last`.
+/// Streams pages of the records whose log index is in `first..=last`.
 pub fn pages(
     call: &Call,
     first: u64,
@@ -64,7 +65,8 @@ pub fn pages(
     })
 }
 
-/// Where the member stops meanwhile the connection breaks, so that half of it does not pass for the whole.
+/// Exports the journal. If the member shuts down midway, the connection is aborted, so that a
+/// partial export cannot be mistaken for a complete one.
 async fn export(call: Call) -> Result<Lines, Problem> {
     let last = call.read().await?.state.head.journal.last_index;
     let lines = pages(&call, 0, last).map_ok(|page| {
@@ -88,7 +90,7 @@ async fn verify(call: Call) -> Result<Verified, Problem> {
         while let Some(page) = pages.try_next().await? {
             page.into_iter().for_each(|record| chain.add(record));
         }
-        // Else records went while they were read.
+        // Start again if the journal was pruned while it was being read.
         let now = call.api.core.read(Consistency::Local).await?.state;
         if now.head.journal.pruned == head.pruned {
             let broken = chain.broken(head);
@@ -104,12 +106,13 @@ async fn verify(call: Call) -> Result<Verified, Problem> {
     }
 }
 
+/// Verifies the hash chain incrementally, one record at a time.
 #[derive(Default)]
 struct Chain {
     count: u64,
     first: Option<Arc<Record>>,
     last: Option<Arc<Record>>,
-    /// The first one follows from nothing, or from what was pruned.
+    /// Whether the first record links to the initial hash, or to the hash that a prune recorded.
     has_beginning: bool,
     first_break: Option<Place>,
 }
@@ -130,6 +133,7 @@ impl Chain {
         self.last = Some(record);
     }
 
+    /// Describes where the chain is broken, or returns `None` if it is intact.
     fn broken(&self, head: &JournalHead) -> Option<String> {
         let first = self.first.as_ref().filter(|_| !self.has_beginning);
         if let Some(place) = first.map(|first| place(first)).or(self.first_break) {
@@ -153,7 +157,7 @@ const fn place(record: &Record) -> Place {
 mod tests {
     use super::*;
 
-    /// Five records, of which the fourth says that the first was pruned.
+    /// Builds five records. The fourth records that the first was pruned.
     fn journal() -> (Vec<Record>, JournalHead) {
         let (mut records, mut head) = (Vec::<Record>::new(), JournalHead::default());
         for index in 1..=5 {

@@ -1,4 +1,5 @@
-//! Rolls on hold: for an incident, a holiday.
+//! Routes for holds. A hold blocks rolls for a limited time, for example during an incident or a
+//! holiday.
 
 use super::call::{Call, clipped, duration, within};
 use super::error::Problem;
@@ -11,7 +12,8 @@ use crate::journal::record::who;
 use crate::machine::commands::{HoldRolls, ReleaseHold};
 use crate::machine::held;
 
-/// What is still to hold after that is forgotten by then, and somebody says it again.
+/// The longest hold. Holds expire so that a forgotten one cannot block rolls forever. An operator
+/// who needs longer renews it.
 const LONGEST: Millis = Millis::seconds(30 * 24 * 3_600);
 
 routes! {
@@ -45,7 +47,8 @@ async fn release(call: Call, body: LetGo) -> Result<Done, Problem> {
     Ok(call.submit(ReleaseHold { all, of }).await?.into())
 }
 
-/// One that is not there has ended, whoever else holds rolls.
+/// Releases one operator's hold. Succeeds without a change if that hold does not exist, even if
+/// other holds do.
 async fn release_one(call: Call) -> Result<Done, Problem> {
     let of = Some(clipped(call.param("hold")));
     match call.submit(ReleaseHold { all: false, of }).await {

@@ -1,4 +1,5 @@
-//! The journal by pages, from this member's own store, in either order and only what is asked for.
+//! Routes that list and prune the audit journal. Lists are read from this member's own store, with
+//! paging and filters, in either order.
 
 use std::sync::Arc;
 
@@ -22,7 +23,8 @@ use crate::journal::family::Family;
 use crate::journal::record::{Record, is_by};
 use crate::machine::commands;
 
-/// Records that one request looks at where not all are wanted: about the work of one full page.
+/// The number of records that one filtered request scans. This costs about as much as returning one
+/// full page.
 const LOOKED_AT_MAX: usize = 2_000;
 
 routes! {
@@ -43,23 +45,23 @@ async fn prune(call: Call, body: PruneJournal) -> Result<Done, Problem> {
     Ok(call.submit(commands::PruneJournal { chain }).await?.into())
 }
 
-/// What is wanted; all of it where nothing is said.
+/// The filters of a journal request. The default matches every record.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Wanted {
     plan: Option<PlanId>,
     family: Option<Family>,
     node: Option<NodeName>,
-    /// A token's id, or the node on whose host somebody acted.
+    /// The actor: a token ID, or the node whose control socket was used.
     by: Option<NodeName>,
     since_ms: Option<u64>,
     until_ms: Option<u64>,
-    /// Each moment once, as people read it.
+    /// Omit minor records, which have no human-readable description.
     brief: bool,
-    /// Without the steps of single nodes, and who leads.
+    /// Omit the steps of individual nodes and leader changes.
     overview: bool,
 }
 
-/// `cursor` is the last place that the page before looked at.
+/// Returns one page. `cursor` is the last position that the previous page scanned.
 async fn list(call: Call) -> Result<Journal, Problem> {
     let limit = call.query.limit()?;
     let order = call.query.text("order").map(order).transpose()?;
@@ -67,7 +69,7 @@ async fn list(call: Call) -> Result<Journal, Problem> {
     let after: Option<Place> = call.query.parsed("cursor", Kind::MalformedPlace)?;
     let wanted = Wanted::of(&call)?;
     let at_once = match wanted == Wanted::default() {
-        // One more tells whether anything is left.
+        // Read one extra record to learn whether there is another page.
         true => limit + 1,
         false => LOOKED_AT_MAX,
     };
@@ -152,7 +154,8 @@ impl Wanted {
             && !(self.overview && is_step(&record.fact))
     }
 
-    /// True when nothing that is wanted comes after it in that order: the log's clock never goes back.
+    /// Returns true if `record` is past the requested time range in this order. No later record can
+    /// match, because the replicated clock never goes backwards.
     fn ends_before(&self, order: Order, record: &Record) -> bool {
         match order {
             Order::Newest => self
@@ -164,7 +167,8 @@ impl Wanted {
         }
     }
 
-    /// `may_go_on`: more may come after what was found.
+    /// Builds a page from the scanned records. The last argument is true if the store may have more
+    /// records after them.
     fn page(&self, order: Order, found: &[Arc<Record>], limit: usize, may_go_on: bool) -> Journal {
         let (mut records, mut seen, mut is_more) = (Vec::new(), None, may_go_on);
         for record in found {
@@ -194,7 +198,7 @@ mod tests {
     use super::*;
     use crate::plans::spec::Kind;
 
-    /// One a second, each of another plan.
+    /// Builds one record per index, a second apart and each for a different plan.
     fn records(indexes: impl Iterator<Item = u64>) -> Vec<Arc<Record>> {
         let record = |index| Record {
             index,

@@ -1,5 +1,5 @@
-//! What can be wrong with a request before the core hears of it: the closed list, each with its status,
-//! its stable code and what to do. The core's own refusals are `machine::refusal`.
+//! Every error that the HTTP layer itself returns, with its status, stable code and default remedy.
+//! Errors from the state machine are in `machine::refusal`.
 
 use axum::http::StatusCode;
 
@@ -27,7 +27,7 @@ macro_rules! kinds {
                 }
             }
 
-            /// `error` is one sentence about what was met.
+            /// Builds the error response. `error` is one sentence that describes what went wrong.
             pub fn problem(self, error: impl Into<String>) -> Problem {
                 let remedy = match self {
                     $(Self::$kind => $remedy,)*
@@ -39,7 +39,7 @@ macro_rules! kinds {
 }
 
 kinds! {
-    // The way in.
+    // Routing and transport.
     UnknownRoute NOT_FOUND "unknown_route"
         "check the path; `GET /openapi.json` lists the API's routes",
     MethodNotAllowed METHOD_NOT_ALLOWED "method_not_allowed"
@@ -50,7 +50,7 @@ kinds! {
         "send a smaller request body",
     BodyTooSlow REQUEST_TIMEOUT "body_too_slow"
         "retry the request",
-    // Who asks, and how often.
+    // Authentication, authorization and rate limits.
     Unauthorized UNAUTHORIZED "unauthorized"
         "pass a token with `--token-file` or AEGIS_UPDATES_TOKEN (`Authorization: Bearer TOKEN` in the API); to create one, run `aegis-updates token create --role ROLE`",
     Forbidden FORBIDDEN "forbidden"
@@ -61,7 +61,7 @@ kinds! {
         "retry after the delay in the Retry-After header",
     TooManyWatchers TOO_MANY_REQUESTS "too_many_watchers"
         "connect to another member, or poll the plan",
-    // What is asked.
+    // The content of the request.
     UnknownParameter BAD_REQUEST "unknown_parameter"
         "remove the parameter or correct its name",
     DuplicateParameter BAD_REQUEST "duplicate_parameter"

@@ -1,14 +1,16 @@
-//! How much one principal may ask: a token bucket each, fed by time that the caller gives.
+//! A rate limiter with one token bucket per caller. The current time is passed in, so it needs no
+//! clock.
 
 use std::collections::BTreeMap;
 
-/// Sustained requests a second: a person with several terminals, or a poller, stays far below.
+/// The sustained rate, in requests per second. An operator with several terminals, or a polling
+/// script, stays far below it.
 pub const RATE_PER_S: u64 = 50;
 pub const BURST: u64 = 100;
-/// Buckets that are full again are forgotten when there are this many.
+/// Once there are this many buckets, those that have refilled are dropped.
 const BUCKETS_MAX: usize = 1_000;
 
-/// Thousandths of a request, so that integers suffice.
+/// The cost of one request. Buckets count in thousandths of a request to avoid floating point.
 const ONE: u64 = 1_000;
 
 #[derive(Debug)]
@@ -20,7 +22,7 @@ pub struct Limiter {
 
 #[derive(Debug, Clone, Copy)]
 struct Bucket {
-    /// In thousandths of a request.
+    /// The remaining allowance, in thousandths of a request.
     left: u64,
     at_ms: u64,
 }
@@ -40,10 +42,11 @@ impl Limiter {
         }
     }
 
-    /// `Err` says after how many milliseconds one more request is served.
+    /// Counts one request. If the caller is over the limit, returns the milliseconds until the next
+    /// request is allowed.
     pub fn take(&mut self, who: &str, now_ms: u64) -> Result<(), u64> {
         let full = self.burst * ONE;
-        // A thousandth of a request a millisecond for each request a second.
+        // Requests per second equals thousandths of a request per millisecond.
         let rate = self.rate_per_s.max(1);
         if self.buckets.len() >= BUCKETS_MAX && !self.buckets.contains_key(who) {
             let refilled =

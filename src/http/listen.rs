@@ -1,4 +1,6 @@
-//! Listeners: accept, bound, serve, end. Binding is the caller's, so that a busy port is its error.
+//! Serves HTTP on a TCP or Unix listener, with connection limits, timeouts and graceful shutdown.
+//!
+//! The caller binds the listener, so that it can report a port that is already in use.
 
 use std::io;
 use std::sync::Arc;
@@ -23,17 +25,19 @@ use super::auth::Entrance;
 use super::patience::{Patient, STALL_MAX};
 use super::person;
 
-/// Also what a header may take to arrive.
+/// The timeout for the TLS handshake, and for reading a request's headers.
 const HEADER_TIME_MAX: Duration = Duration::from_secs(10);
 const HEADERS_MAX: usize = 16 * 1024;
-/// Slow or idle connections cost a task each; beyond this a new one waits in the kernel's queue.
+/// The maximum number of open connections, each of which costs a task. Further connections wait in
+/// the kernel's backlog.
 const CONNECTIONS_MAX: usize = 1_024;
-/// After a failed accept (no file descriptors): time for others to end.
+/// The delay after a failed accept. If file descriptors ran out, this gives other connections time
+/// to close.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// What answers in flight get when the daemon stops.
+/// How long in-flight responses get to finish when the daemon stops.
 const DRAIN_TIME: Duration = Duration::from_secs(5);
 
-/// Serves until `stop`, then lets answers in flight end.
+/// Serves until `stop` is cancelled, then lets in-flight responses finish.
 pub async fn serve_tcp(
     listener: TcpListener,
     tls: Option<TlsAcceptor>,
@@ -63,7 +67,7 @@ pub async fn serve_tcp(
     server.end().await;
 }
 
-/// As `serve_tcp`; whoever can open the socket acts as the host.
+/// Like `serve_tcp`, for the control socket. Any process that can open the socket acts as the host.
 pub async fn serve_unix(listener: UnixListener, router: Router, stop: CancellationToken) {
     let nobody = Entrance::ControlSocket { person: None };
     let server = Server::new(router, nobody, stop);
@@ -102,7 +106,7 @@ impl Server {
         }
     }
 
-    /// The next connection with its permit; `None` when it is time to stop.
+    /// Waits for a free connection permit, then accepts a connection. Returns `None` on shutdown.
     async fn next<T, F: Future<Output = io::Result<T>>>(
         &self,
         accept: impl Fn() -> F,
@@ -163,7 +167,7 @@ mod tests {
 
     use super::*;
 
-    /// Larger than all buffers on its way.
+    /// A response size that exceeds every buffer between the server and the client.
     const ANSWER: usize = 1 << 20;
     const REQUEST: &[u8] = b"GET / HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n";
 
@@ -187,7 +191,7 @@ mod tests {
         );
     }
 
-    /// The whole takes longer than the limit, no part of it does.
+    /// The whole response takes longer than the stall timeout, but no single write does.
     #[tokio::test]
     async fn a_slow_client_gets_its_whole_answer() {
         let limit = Duration::from_secs(1);

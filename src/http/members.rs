@@ -1,4 +1,4 @@
-//! Members of the group: who they are, and the changes that only an administrator makes.
+//! Routes that list the Raft members and let an administrator change the membership.
 
 use super::call::{Call, node_name};
 use super::error::Problem;
@@ -34,15 +34,16 @@ async fn list(call: Call) -> Result<Members, Problem> {
     })
 }
 
-/// Works without a leader: it is what brings one back when every host has moved.
+/// Tells this member another member's new address. It needs no leader, because it is how a cluster
+/// regains one after every host's address has changed.
 async fn moved(call: Call, body: Moved) -> Result<Done, Problem> {
     let node = call.node()?;
     call.api.core.member_is_at(&node, &body.peer)?;
     Ok(Done { changed: true })
 }
 
-/// The new one votes before the old one leaves, so that no vote is missing in between. Asked again it goes on where it
-/// was.
+/// Promotes the new member before removing the old one, so that the cluster is not a voter short in
+/// between. A retry continues where the last attempt stopped.
 async fn replace(call: Call, body: Replace) -> Result<Done, Problem> {
     let (old, new) = (node_name(&body.old)?, node_name(&body.new)?);
     let reading = call.read().await?;
@@ -50,7 +51,8 @@ async fn replace(call: Call, body: Replace) -> Result<Done, Problem> {
     let votes = |name| Ok::<_, Refusal>(voters.contains(&state.node(name)?.member));
     let has_room = state.head.cluster.as_ref();
     let has_room = has_room.is_some_and(|cluster| voters.len() < cluster.settings.voters_max);
-    // Without room the removal makes it, and the new one gets the vote by itself.
+    // At the voter limit, skip the promotion. The removal frees a place, and the new member is then
+    // promoted automatically.
     if votes(&old)? && !votes(&new)? && has_room {
         change(&call, new, MembershipAct::Promote).await?;
     }

@@ -1,6 +1,16 @@
-//! The HTTP face: one file per resource, with a row for each route beside its handler; the router collects them,
-//! and the document (`openapi`) is made from them. A write's reason travels in the header `X-Reason`, its key for
-//! safe retries in `Idempotency-Key`. Nothing here knows Raft; the core is `control::service`.
+//! The HTTP API server.
+//!
+//! Each resource has one file, which declares its routes with the `routes!` macro next to their
+//! handlers. `router` collects the routes, and `openapi` generates the OpenAPI document from the
+//! same table. Request and response types are in `api`.
+//!
+//! A request is accepted by `listen`. `router` then authenticates it, applies the rate limit,
+//! checks the caller's role, and passes it to the handler as a `Call`. A handler returns a response
+//! type or an `error::Problem`. A write carries its reason in the `X-Reason` header, and the key
+//! that makes retries safe in `Idempotency-Key`.
+//!
+//! This layer knows nothing about Raft. It reads the cluster state and submits commands through
+//! `control::service::Service`.
 
 pub mod api;
 pub mod artifacts;

@@ -1,5 +1,7 @@
-//! Under which names a browser may reach this daemon. Anybody can point a name of their own at its address (DNS
-//! rebinding), and their page would then be of the same origin as ours. Programs that send a token may use any name.
+//! Checks the `Host` header of browser requests, to prevent DNS rebinding.
+//!
+//! An attacker can point their own hostname at this daemon's address, which would give their page
+//! the same origin as the daemon's. Clients that send a bearer token may use any hostname.
 
 use std::net::IpAddr;
 
@@ -10,16 +12,18 @@ use super::call::clipped;
 use super::error::Problem;
 use super::kind::Kind;
 
+/// The hostnames under which a browser may reach this daemon.
 #[derive(Debug, Clone)]
 pub enum Names {
-    /// Over TLS the browser itself holds the name against the certificate.
+    /// Any hostname. With TLS, the browser checks it against the certificate.
     Certified,
-    /// These, `localhost`, and any IP address: no stranger can have those lead here.
+    /// These hostnames, `localhost` and any IP address, none of which an attacker can rebind.
     Listed(Vec<String>),
 }
 
 impl Names {
-    /// The port does not count, since a tunnel has its own. Every browser sends `Host`.
+    /// Checks the `Host` header. The port is ignored, because a tunnel uses its own. A request
+    /// without the header passes, because every browser sends it.
     pub fn check(&self, headers: &HeaderMap) -> Result<(), Problem> {
         let (Self::Listed(listed), Some(given)) = (self, headers.get(header::HOST)) else {
             return Ok(());

@@ -1,4 +1,4 @@
-//! Hosts: what the log knows of them, beside what the leader heard last; and the acts on one node.
+//! Routes that list nodes, read a node's database log, and act on a single node.
 
 use super::call::{Call, duration, within};
 use super::create::LONGEST_DRAIN;
@@ -48,7 +48,8 @@ async fn show(call: Call) -> Result<ShownNode, Problem> {
     })
 }
 
-/// Not for viewers, since a database may write anything there. It needs no quorum.
+/// Returns the end of a node's database log. Viewers may not read it, because a database can log
+/// sensitive data. It needs no quorum.
 async fn logs(call: Call) -> Result<DatabaseLog, Problem> {
     let (name, limit, core) = (call.node()?, call.query.limit()?, &call.api.core);
     let member = core
@@ -76,7 +77,7 @@ async fn label(call: Call, body: LabelNode) -> Result<Done, Problem> {
     Ok(call.submit(command).await?.into())
 }
 
-/// The plan that drains it ends when the node is back.
+/// Ends a drain, now or after a delay. The drain plan completes once the node is back in rotation.
 async fn undrain(call: Call, body: Undrain) -> Result<PlanWritten, Problem> {
     let node = call.node()?;
     let after = body
@@ -90,12 +91,14 @@ async fn undrain(call: Call, body: Undrain) -> Result<PlanWritten, Problem> {
     Ok(written(&call, id).await)
 }
 
-/// Takes note that what somebody else did to this node is as it should be.
+/// Accepts changes that were made to the node outside aegis-updates.
 async fn clear(call: Call) -> Result<Done, Problem> {
     let node = call.node()?;
     Ok(call.submit(ClearDrift { node }).await?.into())
 }
 
+/// Frees the slot (one unit of `max_unavailable`) that an unreachable host holds, without that
+/// host's confirmation.
 async fn release_slot(call: Call, body: ReleaseSlot) -> Result<Done, Problem> {
     let node = call.node()?;
     let reason = call.reason.as_deref().unwrap_or_default();
@@ -106,7 +109,7 @@ async fn release_slot(call: Call, body: ReleaseSlot) -> Result<Done, Problem> {
     let command = commands::ReleaseSlot {
         node,
         host_is_off: body.host_is_off,
-        // Whether the host was heard only the leader knows, and it fills it in.
+        // The leader overwrites this, because only it knows whether the host is reachable.
         heard: true,
     };
     Ok(call.submit(command).await?.into())

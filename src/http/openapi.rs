@@ -1,5 +1,6 @@
-//! The API's description of itself, made from the table of routes: whoever reads it knows every request and every
-//! answer. It names no version of the product, since anybody may read it.
+//! Generates the OpenAPI document from the route table.
+//!
+//! The document is served without authentication, so it does not reveal the product's version.
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
@@ -29,11 +30,11 @@ use crate::plans::gates::Gate;
 
 pub const PATH: &str = "/openapi.json";
 const SCHEME: &str = "token";
-/// Any request: malformed, unknown token, wrong role, too slow, too large, too often, something impossible was met,
-/// no quorum.
+/// The error statuses that any route can return: malformed request, invalid token, wrong role, body
+/// too slow, body too large, rate limited, internal error and no quorum.
 const ALWAYS: [u16; 8] = [400, 401, 403, 408, 413, 429, 500, 503];
 const PROBLEM: Named = Named::of::<Problem>();
-/// What stands for the parts of a path.
+/// The schema of each path parameter.
 const PARTS: [(&str, Named); 10] = [
     ("id", Named::of::<PlanId>()),
     ("node", Named::of::<NodeName>()),
@@ -51,7 +52,7 @@ type Schemas = BTreeMap<String, RefOr<Schema>>;
 
 pub async fn serve() -> Response<Body> {
     static DOCUMENT: OnceLock<String> = OnceLock::new();
-    // Plain data with text keys, which JSON always holds.
+    // The document is plain data with string keys, so serialization cannot fail.
     let document = DOCUMENT.get_or_init(|| document().to_json().unwrap_or_default());
     let mut response = Response::new(Body::from(document.as_str()));
     let kind = HeaderValue::from_static(JSON);
@@ -91,7 +92,8 @@ pub fn document() -> OpenApi {
     document
 }
 
-/// By name, with all that they refer to. Two types of one name would hide one another.
+/// Collects every schema that the routes use, directly or indirectly. Names must be unique, or one
+/// schema would overwrite another.
 fn schemas() -> Schemas {
     let mut found = Vec::new();
     (PROBLEM.collect)(&mut found);
@@ -121,7 +123,7 @@ fn schemas() -> Schemas {
     schemas
 }
 
-/// As `api::Success` sends every answer.
+/// Adds the `success` field, which `api::Success` puts in every JSON response.
 fn succeed(answer: &mut Object) {
     let truth = ObjectBuilder::new().schema_type(Type::Boolean);
     let before = answer.properties.insert("success".to_owned(), truth.into());
@@ -180,23 +182,25 @@ fn described(route: &Route, schemas: &Schemas) -> Operation {
     builder.build()
 }
 
-/// How it may fail, besides the ways in which every request may: by a name of what is not there, by what the core
-/// says against a write, by an old revision (in `If-Match` or in the body), by a snapshot that is being taken.
+/// Returns the error statuses that are specific to a route: an unknown resource (404), a rejected
+/// write (409, 422), a stale revision in `If-Match` or the body (412), and a state snapshot in
+/// progress (423).
 fn failures(route: &Route) -> &'static [u16] {
     let is_its_action = |other: &Route| other.method == "POST" && other.path == route.path;
     match route.is_write() {
         true => &[404, 409, 412, 422, 423],
-        // It says what the action would do, and is refused as that would be.
+        // This GET previews the POST on the same path, and is rejected in the same cases.
         false if route.path.contains('{') && ROUTES.iter().any(is_its_action) => &[404, 409, 422],
         false if route.answer.kind == BYTES => &[404, 416],
-        // What a repository says may not be trusted.
+        // The repository's metadata may fail verification.
         false if route.path.starts_with("/releases") => &[404, 422],
         false if route.path.contains('{') => &[404],
         false => &[],
     }
 }
 
-/// None is an empty object, so it must be there where some field must.
+/// Describes a route's request body. A missing body is read as `{}`, so the body is required only
+/// if it has a required field.
 fn body(route: &Route, schemas: &Schemas) -> Option<RequestBody> {
     if matches!(route.method.as_str(), "GET" | "DELETE") {
         return None;

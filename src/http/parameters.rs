@@ -1,4 +1,4 @@
-//! What may stand after the question mark, and how the document describes it.
+//! The query parameters that each route accepts, with their OpenAPI schemas.
 
 use utoipa::openapi::schema::{ObjectBuilder, Type};
 use utoipa::openapi::{RefOr, Schema};
@@ -14,13 +14,13 @@ use crate::base::ids::{NodeName, PlanId};
 use crate::control::service::{Consistency, Order};
 use crate::journal::family::Family;
 
-/// A name and what is written there.
+/// A query parameter's name and schema.
 pub type Parameter = (&'static str, Named);
 
 const CONSISTENCY: Parameter = ("consistency", Named::of::<Consistency>());
 const LIMIT: Parameter = ("limit", Named::of::<Limit>());
 
-/// Of whatever shows the replicated state.
+/// The parameters of any route that reads the replicated state.
 pub const READ: &[Parameter] = &[CONSISTENCY];
 pub const CLUSTER: &[Parameter] = &[CONSISTENCY, ("digest", Named::of::<Truth>())];
 pub const PLANS: &[Parameter] = &[
@@ -47,10 +47,10 @@ pub const UPLOAD: &[Parameter] = &[("version", Named::of::<Version>())];
 pub const LOG: &[Parameter] = &[LIMIT];
 pub const WAIT: &[Parameter] = &[("wait", Named::of::<Millis>())];
 
-/// False where it is left out.
+/// The schema of a boolean parameter, which defaults to false.
 struct Truth;
 
-/// Entries on a page; 100 where it is left out.
+/// The schema of the page size, which defaults to 100.
 struct Limit;
 
 impl PartialSchema for Truth {

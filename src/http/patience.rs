@@ -1,4 +1,5 @@
-//! How long an answer waits for its client: as long as something of it is taken now and then.
+//! A stream wrapper that times out writes when the client stops reading, so that a stalled client
+//! cannot hold a connection forever.
 
 use std::io;
 use std::pin::Pin;
@@ -8,15 +9,15 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 
-/// Without one byte taken for so long, the client is gone or means harm. On the slowest line that anybody works on
-/// something passes within it; how long the whole answer takes does not matter.
+/// A client that reads nothing for this long is gone or malicious. Even the slowest usable link
+/// makes some progress in this time. The total duration of a response is not limited.
 pub const STALL_MAX: Duration = Duration::from_secs(30);
 
-/// A connection whose writes fail once the other side took nothing for `limit`.
+/// A connection whose writes fail once they have made no progress for `limit`.
 pub struct Patient<S> {
     stream: S,
     limit: Duration,
-    /// Runs while a write waits.
+    /// The timer that runs while a write is pending.
     stalled: Option<Pin<Box<Sleep>>>,
 }
 
@@ -29,6 +30,8 @@ impl<S> Patient<S> {
         }
     }
 
+    /// Resets the timer if the write completed. Otherwise polls the timer, and fails the write once
+    /// it expires.
     fn judge<T>(
         &mut self,
         context: &mut Context<'_>,

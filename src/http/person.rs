@@ -1,18 +1,21 @@
-//! Which person is at the other end of a host's control socket: the kernel remembers who logged in, whatever `sudo` made
-//! of them since. Says nothing of what they may do.
+//! Finds the login name of the user who is connected to the control socket.
+//!
+//! It reads the kernel's login UID, which `sudo` does not change. The name identifies the operator
+//! and grants no permissions.
 
 use std::fs;
 
 use tokio::net::UnixStream;
 use tokio::process::Command;
 
-/// Of a process that nobody's login led to.
+/// The login UID of a process that does not belong to a login session.
 const NOBODY: u32 = u32::MAX;
 
-/// `None` where only root logged in, or nobody: then the host's own name says as much.
+/// Returns the peer's login name, or its UID if it has no name. Returns `None` for a root login or
+/// no login, where a name would add nothing to the host's identity.
 pub async fn logged_in(stream: &UnixStream) -> Option<String> {
     let pid = stream.peer_cred().ok()?.pid()?;
-    // Answered from memory, not from a disk.
+    // procfs is served from memory, so this read does not block on a disk.
     let text = fs::read_to_string(format!("/proc/{pid}/loginuid")).ok()?;
     let user: u32 = text.trim().parse().ok()?;
     if user == 0 || user == NOBODY {

@@ -1,4 +1,4 @@
-//! Plans, read: list, one, its nodes, what it waits for, and the preview of one that does not exist yet.
+//! Read-only routes for plans: list, show, explain, preview and dry run.
 
 use super::call::{Call, clipped};
 use super::create::{self, Asked};
@@ -37,7 +37,8 @@ async fn preview(call: Call, body: CreatePlan) -> Result<Preview, Problem> {
     Ok(Preview::of(preview, release.as_ref(), refused))
 }
 
-/// By this member, whoever leads: it takes a few seconds of one core.
+/// Simulates the plan once per failure scenario. This takes a few seconds of one core, and runs on
+/// this member whether or not it is the leader.
 async fn simulate(call: Call, body: CreatePlan) -> Result<Simulated, Problem> {
     let Asked { spec, .. } = create::asked(&call, body).await?;
     let state = call.read().await?.state;
@@ -65,7 +66,7 @@ async fn simulate(call: Call, body: CreatePlan) -> Result<Simulated, Problem> {
     Ok(Simulated { played, caution })
 }
 
-/// Newest first; `cursor` is the last id of the page before.
+/// Lists plans, newest first. `cursor` is the last ID on the previous page.
 pub async fn list(call: Call) -> Result<Plans, Problem> {
     let limit = call.query.limit()?;
     let cursor: Option<PlanId> = call.query.parsed("cursor", Kind::MalformedPlanId)?;
@@ -143,7 +144,8 @@ async fn live_waits(call: &Call, is_local: bool) -> Result<Vec<Wait>, Problem> {
     let asked = call.in_time(call.api.core.explain()).await;
     match asked.unwrap_or(Err(Unavailable::QuorumLost)) {
         Ok(waits) => Ok(waits),
-        // Whoever asked for local answers gets one: that nobody decides is what the plan waits for.
+        // A local read must work without a leader, so report the missing leader as what the plan is
+        // waiting for.
         Err(unavailable) if is_local => {
             let code = unavailable_code(unavailable);
             Ok(vec![waiting::no_leader(code, &unavailable.to_string())])

@@ -1,4 +1,5 @@
-//! What the cluster does about releases without being asked. A scope's own say is part of the scope.
+//! Routes for the cluster's activation policy, which decides when releases are rolled
+//! automatically. Per-scope settings are in `scopes`.
 
 use super::brought::release_version;
 use super::call::Call;

@@ -1,5 +1,7 @@
-//! The probe listener: ready or not, for balancers, which have no token; so that tells no names, no versions and no
-//! reasons. And what monitoring reads, which does.
+//! The probe listener, which serves readiness checks for load balancers and metrics for monitoring.
+//!
+//! Load balancers have no token, so the readiness checks reveal no names, versions or reasons.
+//! `/metrics` does, so it requires a token unless the listener is bound to a loopback address.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -22,19 +24,19 @@ use crate::metrics;
 struct Probes {
     api: Arc<Api>,
     certificate: Option<Arc<Certificate>>,
-    /// Whoever reaches this listener is on this host.
+    /// Whether the listener is bound to a loopback address, so that every caller is on this host.
     is_local: bool,
 }
 
-/// `listens` on this address.
+/// Builds the router for a probe listener that is bound to the given address.
 pub fn router(api: Arc<Api>, certificate: Option<Arc<Certificate>>, listens: IpAddr) -> Router {
     let is_local = listens.is_loopback();
     Router::new()
-        // The database of this host may be sent requests.
+        // This host's database can receive traffic.
         .route("/ready", get(ready))
-        // This daemon runs.
+        // The daemon is running.
         .route("/healthz", get(healthz))
-        // This member takes part.
+        // This member is participating in the cluster.
         .route("/readyz", get(readyz))
         .route("/metrics", get(metrics))
         .with_state(Probes {
@@ -98,7 +100,7 @@ impl Probes {
             consensus,
             leads,
         };
-        // Text is written to memory, which does not fail.
+        // Writing to a string cannot fail.
         let text = metrics::text(&state, &seen).unwrap_or_default();
         let mut response = Response::new(Body::from(text));
         let kind = HeaderValue::from_static(metrics::KIND);

@@ -1,4 +1,5 @@
-//! Releases that no plan brings to a node: by what was seen of them, or by somebody's word.
+//! Routes for quarantined releases, which no plan may roll. A release is quarantined automatically
+//! or by an operator.
 
 use super::call::{Call, clipped};
 use super::error::Problem;
@@ -38,7 +39,8 @@ async fn lift(call: Call) -> Result<Done, Problem> {
     Ok(call.submit(LiftQuarantine { sha256 }).await?.into())
 }
 
-/// By its version or its digest. Either way somebody reads later why it was done.
+/// Resolves the release in the path, given by version or digest. Also requires a reason, so that
+/// later readers can see why the quarantine changed.
 async fn named(call: &Call) -> Result<(Digest, String), Problem> {
     let reason = call.reason.as_deref().unwrap_or_default();
     if reason.trim().is_empty() {
@@ -56,7 +58,8 @@ async fn named(call: &Call) -> Result<(Digest, String), Problem> {
     })
 }
 
-/// What is in quarantine, then the releases of plans, the newest first, then what runs, then what is signed.
+/// Lists the digest and version of every known release, in lookup order: quarantined, planned
+/// (newest first), running, then signed.
 fn known(state: &State) -> impl Iterator<Item = (Digest, String)> {
     let kept = state.quarantine.values();
     let kept = kept.map(|row| (row.sha256, row.version.clone()));

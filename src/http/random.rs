@@ -1,4 +1,5 @@
-//! The one place of this floor that draws from the system's random source: secrets, ids and keys.
+//! The only use of the system's random source in this layer. It generates secrets, IDs and
+//! idempotency keys.
 
 #[expect(
     clippy::disallowed_methods,
@@ -8,7 +9,7 @@ pub fn bytes<const N: usize>() -> [u8; N] {
     rand::random()
 }
 
-/// So many random bytes in hexadecimal digits.
+/// Returns `N` random bytes, hex-encoded.
 pub fn hexadecimal<const N: usize>() -> String {
     hex::encode(bytes::<N>())
 }

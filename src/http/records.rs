@@ -1,4 +1,5 @@
-//! What people decided in this cluster, for its backup, and for a new cluster that takes it over.
+//! Routes that back up the operator-managed cluster state ("records") and restore it into a new
+//! cluster.
 
 use super::call::Call;
 use super::error::Problem;
@@ -19,7 +20,8 @@ routes! {
 
 async fn get(call: Call) -> Result<Records, Problem> {
     let now = call.read().await?.state;
-    // As they were when the newest snapshot was taken, unless this member was away then.
+    // Export the state as of the newest state snapshot if this member still has it, and otherwise
+    // the current state.
     let fenced = call.api.core.fenced();
     let then = fenced.filter(|(id, _)| now.snapshots.keys().next_back() == Some(id));
     let state = then.map_or_else(|| now.clone(), |(_, state)| state);

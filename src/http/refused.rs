@@ -1,4 +1,4 @@
-//! Which HTTP status each kind of refusal has.
+//! Maps each kind of rejected command to an HTTP status.
 
 use axum::http::StatusCode;
 

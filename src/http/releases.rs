@@ -1,4 +1,4 @@
-//! Signed releases: the repository that is trusted, and what it has.
+//! Routes that trust a release repository, import its metadata and list its signed releases.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -134,7 +134,8 @@ pub async fn list(call: Call) -> Result<Releases, Problem> {
     })
 }
 
-/// `reasons`: what the cluster has against rolling it by itself. Those of this host are added.
+/// Builds the API representation of a release. `reasons` are the cluster's reasons not to roll it
+/// automatically, and this host's own are added to them.
 fn shown(read: &Read, listed: &Listed, state: &State, mut reasons: Vec<Reason>) -> Release {
     let refused = read
         .may_begin(listed, running(state))
@@ -177,13 +178,14 @@ fn shown(read: &Read, listed: &Listed, state: &State, mut reasons: Vec<Reason>) 
     }
 }
 
-/// The versions that the nodes' databases say.
+/// Returns the version that each node's database last reported.
 pub fn running(state: &State) -> impl Iterator<Item = &str> {
     let nodes = state.nodes.values();
     nodes.filter_map(|node| node.database.version.as_deref())
 }
 
-/// What the repository says now; where it is not reached, what the log kept of it, and why.
+/// Reads the repository's current metadata. If that fails, falls back to the copy in the cluster
+/// state, and also returns the reason.
 pub async fn newest(call: &Call, known: Repository) -> Result<(Read, Option<String>), Problem> {
     let core = &call.api.core;
     match core.read_repository(known.clone(), Source::Origin).await {
@@ -195,7 +197,7 @@ pub async fn newest(call: &Call, known: Repository) -> Result<(Read, Option<Stri
     }
 }
 
-/// It is read from that root on before anybody else hears of it.
+/// Trusts a repository. Its metadata is verified from the given root before anything is committed.
 async fn trust(call: Call, body: TrustRepository) -> Result<Done, Problem> {
     let repository = Repository {
         url: body.url,
@@ -224,7 +226,8 @@ async fn trust(call: Call, body: TrustRepository) -> Result<Done, Problem> {
         .into())
 }
 
-/// For clusters that reach no repository: it is judged like any other metadata, here and on every host.
+/// Imports metadata into a cluster that cannot reach its repository. It is verified like downloaded
+/// metadata, here and on every host.
 async fn import(call: Call, body: ImportMetadata) -> Result<Done, Problem> {
     let known = call.read().await?.state.repositories.get(&()).cloned();
     let mut known = known.ok_or(Refusal::NoRepository)?;
@@ -234,7 +237,7 @@ async fn import(call: Call, body: ImportMetadata) -> Result<Done, Problem> {
     Ok(call.submit(KeepMetadata { metadata }).await?.into())
 }
 
-/// By the code of the rule that was broken.
+/// The response's code is that of the trust rule that was violated.
 impl From<trust::Error> for Problem {
     fn from(error: trust::Error) -> Self {
         use trust::Error as Met;

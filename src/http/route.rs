@@ -1,5 +1,7 @@
-//! One row of the API: method, path, who may, and a handler from whose signature come what a request carries and
-//! what it is answered. Reading a request and telling an answer happen here, so that a handler does neither.
+//! Route definitions: the `routes!` macro, and the traits that derive a route's request and
+//! response types from its handler's signature.
+//!
+//! Body parsing and response serialization happen here, so handlers deal only with typed values.
 
 use std::future::Future;
 
@@ -19,20 +21,21 @@ use super::parameters::{Parameter, READ};
 use crate::access::principal::Role;
 use crate::api::{Nothing, Success};
 
+/// One API endpoint, with its handler and everything that the OpenAPI document says about it.
 pub struct Route {
     pub method: Method,
-    /// Below `PREFIX`; `{id}` is a plan, `{node}` a node, `{token}` a token, `{release}` its version or digest,
-    /// `{sha256}` a program.
+    /// The path below `PREFIX`. `{id}` is a plan, `{node}` a node, `{token}` a token, `{release}` a
+    /// release's version or digest, and `{sha256}` a binary's digest.
     pub path: &'static str,
-    /// Whoever has a role that includes this one.
+    /// The required role. Any role that includes it is also accepted.
     pub role: Role,
     pub summary: &'static str,
-    /// What may stand after the question mark.
+    /// The accepted query parameters.
     pub query: &'static [Parameter],
-    /// It takes `If-Match`.
+    /// Whether the route accepts a plan revision in `If-Match`.
     pub revised: bool,
     pub body: Named,
-    /// The body's media type.
+    /// The media type of the request body.
     pub takes: &'static str,
     pub answer: Form,
     pub handle: Handle,
@@ -40,19 +43,19 @@ pub struct Route {
 
 type Handle = Box<dyn Fn(Call, Body) -> BoxFuture<'static, Answer> + Send + Sync>;
 
-/// A schema by its name, and how it and what it refers to are collected.
+/// A type-erased OpenAPI schema. `collect` appends the schema and every schema that it refers to.
 #[derive(Clone, Copy)]
 pub struct Named {
     pub name: fn() -> String,
     pub collect: fn(&mut Vec<(String, RefOr<Schema>)>),
 }
 
-/// What is answered when all went well.
+/// Describes a route's successful response for the OpenAPI document.
 pub struct Form {
     pub statuses: &'static [u16],
     pub kind: &'static str,
     pub body: Named,
-    /// It carries the revision as its `ETag`.
+    /// Whether the response has the plan's revision as its `ETag`.
     pub tagged: bool,
 }
 
@@ -60,8 +63,8 @@ pub const JSON: &str = "application/json";
 pub const BYTES: &str = "application/octet-stream";
 pub const EVENTS: &str = "text/event-stream";
 
-/// How a route takes the body of its request. It is handed over unread: what takes JSON reads it whole, and what
-/// takes a stream goes on while it arrives.
+/// A type that a handler can take as its request body. The body is passed in unread, so that JSON
+/// types can buffer it and uploads can stream it.
 pub trait RequestBody: Sized + Send + 'static {
     const KIND: &'static str = JSON;
 
@@ -70,26 +73,28 @@ pub trait RequestBody: Sized + Send + 'static {
     fn read(call: &mut Call, body: Body) -> impl Future<Output = Result<Self, Problem>> + Send;
 }
 
-/// What a handler answers.
+/// A type that a handler can return.
 pub trait Respond: Send + 'static {
     fn form() -> Form;
 
     fn respond(self) -> Response<Body>;
 }
 
-/// An act that answers `STATUS` when it did something, and 200 when that had been done before.
+/// A response with status `STATUS` if the request did something new, and 200 if it had already been
+/// done.
 pub struct New<const STATUS: u16, T> {
     pub is_new: bool,
     pub body: T,
 }
 
-/// An answer with the revision of what it shows.
+/// A response with the plan's revision as its `ETag`.
 pub struct Tagged<T> {
     pub revision: u64,
     pub body: T,
 }
 
-/// A function from a call, and from the request's body where it has one. `Signature` tells the two apart.
+/// An async function that takes a `Call` and, optionally, a request body. `Signature` only keeps
+/// the two blanket implementations from overlapping.
 pub trait Handler<Signature>: Copy + Send + Sync + 'static {
     type Body: RequestBody;
     type Answer: Respond;
@@ -130,8 +135,8 @@ where
     }
 }
 
-/// The rows of one resource: method, path, role, what it is for, handler; then what else it takes, as in
-/// `, query(PLANS)`.
+/// Defines `routes()` for one resource. Each row has a method, path, role, summary and handler,
+/// optionally followed by `Route` builder calls such as `, query(PLANS)`.
 macro_rules! routes {
     ($(
         $(#[$when:meta])*
@@ -153,7 +158,8 @@ macro_rules! routes {
 pub(crate) use routes;
 
 impl Route {
-    /// Reading takes a consistency, unless `query` says otherwise.
+    /// Creates a route. A GET route accepts the `consistency` parameter unless `query` overrides
+    /// that.
     pub fn new<S: 'static, H: Handler<S>>(
         method: Method,
         path: &'static str,
@@ -191,7 +197,8 @@ impl Route {
         }
     }
 
-    /// Whatever is no reading may be refused, repeated with a key and given a reason.
+    /// Returns true for every method but GET. Such a request accepts an idempotency key and a
+    /// reason, and the state machine may reject it.
     pub fn is_write(&self) -> bool {
         self.method != Method::GET
     }
@@ -213,7 +220,7 @@ impl Named {
     }
 }
 
-/// Read whole, as JSON; no body is an empty object.
+/// Buffers the body and parses it as JSON. An empty body is treated as `{}`.
 impl<T: DeserializeOwned + ToSchema + Send + 'static> RequestBody for T {
     fn described() -> Named {
         Named::of::<T>()
@@ -276,6 +283,7 @@ impl<T: Respond> Respond for Tagged<T> {
     }
 }
 
+/// Buffers a request body, enforcing the size limit and the timeout.
 async fn whole(body: Body) -> Result<Bytes, Problem> {
     let limited = http_body_util::Limited::new(body, BODY_MAX);
     let collected = http_body_util::BodyExt::collect(limited);

@@ -1,5 +1,7 @@
-//! The table of routes, and the one way through which every request goes: who, how often, may they, and only then
-//! what they want.
+//! Builds the API's router from the route table.
+//!
+//! Every API request goes through the same steps: authentication, rate limiting and the role check.
+//! Only then are its parameters and body parsed.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
@@ -29,7 +31,7 @@ use crate::dashboard;
 
 pub const PREFIX: &str = "/api/v1/updates";
 
-/// Every route there is; the rows stand beside their handlers.
+/// Every route of the API. Each is declared next to its handler.
 pub static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
     let resources = [
         seed::routes(),
@@ -76,7 +78,7 @@ pub fn router(api: &Arc<Api>) -> Router {
         .method_not_allowed_fallback(not_allowed)
 }
 
-/// The page is shown under this daemon's own names alone.
+/// Middleware that serves the web page only under this daemon's allowed hostnames.
 async fn named(State(api): State<Arc<Api>>, request: Request, next: Next) -> Response<Body> {
     match api.names.check(request.headers()) {
         Ok(()) => next.run(request).await,
@@ -84,6 +86,7 @@ async fn named(State(api): State<Arc<Api>>, request: Request, next: Next) -> Res
     }
 }
 
+/// Handles one request, logs it, and adds its ID to the response.
 async fn serve(api: Arc<Api>, route: &'static Route, request: Request) -> Response<Body> {
     let id = request_id(request.headers());
     let method = request.method().clone();
@@ -97,6 +100,7 @@ async fn serve(api: Arc<Api>, route: &'static Route, request: Request) -> Respon
     response
 }
 
+/// Authenticates, rate-limits and authorizes a request, then runs the route's handler.
 async fn answer(api: Arc<Api>, route: &Route, request: Request) -> Answer {
     let arrived = Instant::now();
     let (mut parts, body) = request.into_parts();
@@ -149,7 +153,7 @@ fn authorize(principal: &Principal, needed: Role) -> Result<(), Problem> {
     Err(Kind::Forbidden.problem(what))
 }
 
-/// The client's own, where it is fit for logs, else a new one.
+/// Returns the client's `X-Request-Id` if it is safe to log, and otherwise a random ID.
 fn request_id(headers: &HeaderMap) -> String {
     let usable = |id: &&str| {
         (1..=64).contains(&id.len())

@@ -1,4 +1,5 @@
-//! Scopes: which nodes are rolled on their own, and by whose yes.
+//! Routes for scopes. A scope is a named group of nodes that is updated separately and can have its
+//! own approvers.
 
 use std::pin::pin;
 

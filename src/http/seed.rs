@@ -1,4 +1,7 @@
-//! The first seed's five endpoints, in its shape: `success`, `plan` or `plans`, `error`.
+//! The five endpoints that are compatible with Aegis's built-in updater. Their responses keep its
+//! fields: `success`, `plan` or `plans`, and `error`.
+//!
+//! Other plan routes also use the helpers here to create a plan and to read it back after a write.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -59,12 +62,13 @@ async fn create(call: Call, body: CreatePlan) -> Result<New<201, PlanWritten>, P
     Ok(New { is_new: true, body })
 }
 
+/// Creates the plan, after storing any newer repository metadata that it needs.
 pub async fn created(call: &Call, Asked { spec, metadata }: Asked) -> Result<PlanId, Problem> {
     if let Some(metadata) = metadata {
         call.submit_beside(KeepMetadata { metadata }).await?;
     }
     let Reply::Plan { id, .. } = call.submit(spec).await? else {
-        // No creation is answered otherwise; what was appended is not known here.
+        // Creating a plan never gives any other reply, so we cannot tell what was committed.
         return Err(WriteError::OutcomeUnknown.into());
     };
     Ok(id)
@@ -94,8 +98,8 @@ async fn execute(call: Call, body: Execute) -> Result<New<202, Executed>, Proble
     })
 }
 
-/// The plan as it is after the write, from a state that includes it. The write is committed: that the plan cannot
-/// be shown at this moment is no failure of it.
+/// Reads a plan back after a committed write. If that fails, returns only the plan's ID, because
+/// the write itself has succeeded.
 pub async fn written(call: &Call, id: PlanId) -> PlanWritten {
     let shown = call.read_back().await.ok().and_then(|(reading, _)| {
         let plan = reading.state.plans.get(&id)?;
@@ -105,7 +109,7 @@ pub async fn written(call: &Call, id: PlanId) -> PlanWritten {
     PlanWritten { plan }
 }
 
-/// `?wait=30s`, or `?wait=true` for as long as it takes.
+/// Parses `?wait=30s`. `?wait=true` waits for the maximum time.
 fn wait(query: &Query) -> Result<Option<Duration>, Problem> {
     match query.text("wait") {
         None | Some("false") => Ok(None),
@@ -114,7 +118,7 @@ fn wait(query: &Query) -> Result<Option<Duration>, Problem> {
     }
 }
 
-/// Waits until the plan is final or needs somebody; false when that took too long.
+/// Waits until the plan has ended or paused. Returns false on timeout or shutdown.
 async fn settled(call: &Call, plan: PlanId, limit: Duration) -> Result<bool, Problem> {
     let end = Instant::now() + limit;
     let mut applied = call.api.core.applied();
@@ -129,8 +133,11 @@ async fn settled(call: &Call, plan: PlanId, limit: Duration) -> Result<bool, Pro
     }
 }
 
-/// This member may be behind what the leader just committed: a state without the plan, or with the plan still
-/// pending, is no answer. The state is let go of at once: one that is held while waiting is copied by the next entry.
+/// Returns true if the plan has ended or paused. This member may lag behind the leader, so a
+/// missing or pending plan counts as still running.
+///
+/// The state is dropped on return. It is copy-on-write, so holding it during the wait would make
+/// the next log entry copy it.
 async fn rests(call: &Call, plan: PlanId) -> Result<bool, Problem> {
     let reading = call.api.core.read(Consistency::Local).await?;
     let status = reading.state.plans.get(&plan).map(|plan| &plan.status);

@@ -1,5 +1,7 @@
-//! A browser's sign-in: its token is exchanged for a random secret, in a cookie that no script can read and no other site
-//! can use. Only this daemon knows that secret, and forgets it at sign-out.
+//! Browser sessions for the web page.
+//!
+//! Signing in exchanges a token for a random secret, in a cookie that scripts cannot read and other
+//! sites cannot use. The session exists only in this daemon's memory, and is deleted at sign-out.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -15,11 +17,14 @@ use super::{auth, random};
 use crate::api::Done;
 use crate::base::digest::Digest;
 
-/// As long as a day's work; the token may end before.
+/// The session lifetime in seconds, enough for a working day. A session also ends when its token
+/// does.
 const LASTS_S: u64 = 12 * 3_600;
-/// A whole team may share a token. Beyond this, its oldest session ends.
+/// The maximum number of sessions per token, which a whole team may share. Beyond this, the token's
+/// oldest session is ended.
 const OF_ONE_TOKEN_MAX: usize = 256;
-/// No other site's page can send it, unless we said that it may.
+/// The header that the web page sends with writes. Browsers do not let other sites send it without
+/// CORS permission.
 const BY_PAGE: &str = "x-aegis-updates";
 
 routes! {
@@ -27,23 +32,25 @@ routes! {
     DELETE "/session" Viewer "End the browser session" sign_out, query(&[]);
 }
 
-/// Who is signed in at this daemon, the oldest first.
+/// This daemon's open sessions, oldest first.
 #[derive(Default)]
 pub struct Sessions(Mutex<Vec<Open>>);
 
-/// Of both secrets only the hash is kept.
+/// An open session. Only hashes of the cookie and the token are stored.
 struct Open {
     cookie: Digest,
     token: Digest,
     ends_wall_ms: u64,
 }
 
+/// A response that sets or clears the session cookie.
 struct Session {
     cookie: String,
 }
 
 impl Sessions {
-    /// The hash of the token for which this cookie was given.
+    /// Returns the hash of the token behind a session cookie, unless the session is unknown or has
+    /// expired.
     pub fn token(&self, cookie: &Digest, wall_ms: u64) -> Option<Digest> {
         let all = self.all();
         let found = all.iter().find(|open| open.cookie == *cookie)?;
@@ -81,12 +88,13 @@ async fn sign_in(call: Call) -> Result<Session, Problem> {
     let missing = || Kind::Unauthorized.problem("the request has no token");
     let token = auth::bearer(headers)?.ok_or_else(missing)?;
     let secret = random::hexadecimal::<32>();
-    // The browser is about to forget the one before.
+    // The new cookie replaces the browser's current one, so end that session.
     api.sessions.end(sent(headers));
     let hash = Digest::of(secret.as_bytes());
     api.sessions.open(hash, token.hash(), api.core.wall_ms());
     let mut cookie = cookie(headers, &secret, LASTS_S);
-    // Cookies know no schemes: without this it would go to whatever answers plaintext on this host.
+    // Cookies are not scoped by scheme. Without `Secure`, the browser would also send this one to
+    // any plaintext server on the same host.
     let origin = said(headers, header::ORIGIN.as_str());
     if origin.is_some_and(|origin| origin.starts_with("https://")) {
         cookie.push_str("; Secure");
@@ -105,7 +113,8 @@ fn cookie(headers: &HeaderMap, value: &str, lasts_s: u64) -> String {
     format!("{name}={value}; Path={PREFIX}; Max-Age={lasts_s}; HttpOnly; SameSite=Strict")
 }
 
-/// Cookies know no ports, and tunnels to two daemons differ in nothing else.
+/// Returns the cookie's name, which includes the port. Cookies are not scoped by port, so tunnels
+/// to two daemons would otherwise overwrite each other's cookie.
 fn name(headers: &HeaderMap) -> String {
     let host = said(headers, header::HOST.as_str());
     match host.and_then(|host| host.rsplit_once(':')?.1.parse::<u16>().ok()) {
@@ -114,7 +123,7 @@ fn name(headers: &HeaderMap) -> String {
     }
 }
 
-/// The hash of the cookie that came with a request.
+/// Returns the hash of the request's session cookie.
 fn sent(headers: &HeaderMap) -> Option<Digest> {
     let ours = name(headers);
     let lines = headers.get_all(header::COOKIE).into_iter();
@@ -125,13 +134,14 @@ fn sent(headers: &HeaderMap) -> Option<Digest> {
     Some(Digest::of(value.as_bytes()))
 }
 
-/// The hash of the cookie on which a request rests. One that has a token rests on that.
+/// Returns the hash of the session cookie that authenticates a request. The cookie is ignored if
+/// the request has an `Authorization` header.
 pub fn of(headers: &HeaderMap) -> Option<Digest> {
     sent(headers).filter(|_| !headers.contains_key(header::AUTHORIZATION))
 }
 
-/// A browser sends its cookie along with whatever a page has it send. What changes something must come from this page,
-/// and so from this address.
+/// Protects against cross-site request forgery. A browser attaches the cookie to requests from any
+/// page, so a write must have the page's custom header and an `Origin` that matches `Host`.
 pub fn check_page(headers: &HeaderMap) -> Result<(), Problem> {
     let host = said(headers, header::HOST.as_str());
     let origin = said(headers, header::ORIGIN.as_str()).and_then(|origin| origin.split_once("://"));

@@ -1,4 +1,5 @@
-//! Maintenance snapshots: proposed here, taken by the members themselves.
+//! Routes that propose, list and abort state snapshots. The members take the snapshot themselves,
+//! by signing a digest of the operator-managed cluster state.
 
 use std::collections::BTreeSet;
 
@@ -59,7 +60,7 @@ async fn propose(call: Call, body: ProposeSnapshot) -> Result<New<201, ShownSnap
         Reply::Snapshot { id } => reading.state.snapshots.get(&id),
         _ => None,
     };
-    // This member may not have heard of it yet.
+    // This member may not have applied the proposal yet.
     let known = known.ok_or(WriteError::OutcomeUnknown)?;
     Ok(New {
         is_new: true,

@@ -1,4 +1,7 @@
-//! What people do to a plan, and to one node of it. A repeated request that changes nothing answers 200 as well.
+//! Routes that control an existing plan: approve, pause, resume, cancel, roll back, override a
+//! safety check (gate), and retry or skip a node.
+//!
+//! A repeated request that changes nothing also returns 200.
 
 use std::collections::BTreeMap;
 
@@ -126,7 +129,8 @@ async fn cancel(call: Call) -> Result<PlanWritten, Problem> {
     act(&call, plan, CancelPlan { plan }).await
 }
 
-/// A live plan goes back. For one that has ended, a new plan of kind rollback is started, and is the answer.
+/// Rolls back an active plan. For a plan that has ended, starts a new rollback plan and returns
+/// that.
 async fn rollback(call: Call, body: RollBack) -> Result<PlanWritten, Problem> {
     let plan = call.plan()?;
     let nodes = body.nodes.as_deref().map(named_nodes).transpose()?;
@@ -146,7 +150,7 @@ async fn restorable(call: Call) -> Result<Restorable, Problem> {
     Ok(Restorable { backups })
 }
 
-/// The answer is a new plan of kind rollback.
+/// Starts a rollback plan that also restores the database backups, and returns it.
 async fn restore(call: Call) -> Result<PlanWritten, Problem> {
     let plan = call.plan()?;
     act(&call, plan, RestoreBackups { plan }).await
@@ -162,13 +166,14 @@ async fn skip(call: Call) -> Result<PlanWritten, Problem> {
     act(&call, plan, SkipNode { plan, node }).await
 }
 
+/// Submits a command for `plan` and returns the resulting plan.
 pub(super) async fn act(
     call: &Call,
     plan: PlanId,
     command: impl Into<Command>,
 ) -> Result<PlanWritten, Problem> {
     let about = match call.submit(command).await? {
-        // Taking a final plan back makes another.
+        // Rolling back a plan that has ended creates a new plan.
         Reply::Plan { id, .. } => id,
         _ => plan,
     };

@@ -1,4 +1,4 @@
-//! How an update is to go, as its body says it.
+//! Parses the `strategy` and `deadlines` objects of plan requests.
 
 use serde_json::{Map, Value, json};
 
@@ -9,6 +9,8 @@ use crate::plans::at_once::{AtOnce, Share};
 use crate::plans::deadlines::{Deadlines, InFlight};
 use crate::plans::strategy::Strategy;
 
+/// Parses a strategy. If `max_unavailable` is a share of the cluster, it is converted to a number
+/// of nodes.
 pub async fn strategy(call: &Call, mut given: Value) -> Result<Strategy, Problem> {
     if let Some(Value::String(text)) = given.get("max_unavailable") {
         let malformed = |why| {
@@ -48,7 +50,8 @@ fn translate_drain_then(deadlines: &mut Map<String, Value>) -> Result<(), Proble
     }
 }
 
-/// Of a plan that is there: what is not given stays.
+/// Applies a partial `deadlines` object to a plan's current deadlines. Omitted fields keep their
+/// values.
 pub fn changed(known: &Deadlines, given: Value) -> Result<Deadlines, Problem> {
     let mut whole = serde_json::to_value(known).unwrap_or_default();
     check_durations(&whole, &given)?;
@@ -59,7 +62,8 @@ pub fn changed(known: &Deadlines, given: Value) -> Result<Deadlines, Problem> {
     serde_json::from_value(whole).map_err(|error| malformed_body(&error))
 }
 
-/// Where the defaults have a duration the given value must have one too.
+/// Validates every field whose default is a duration, so that a bad value gets the
+/// `malformed_duration` code and the field's name.
 fn check_durations(defaults: &Value, given: &Value) -> Result<(), Problem> {
     let (Value::Object(defaults), Value::Object(given)) = (defaults, given) else {
         return Ok(());

@@ -1,5 +1,7 @@
-//! Tokens and join tokens. A secret is made here, shown once in the answer to the request that made it,
-//! and never again: a repeated request is told so.
+//! Routes for API tokens and join tokens.
+//!
+//! A secret is generated here and returned once, in the response to the request that generated it.
+//! A repeated request gets `replayed: true` and no secret.
 
 use super::call::{Call, clipped, duration, node_name};
 use super::error::Problem;
@@ -19,7 +21,7 @@ use crate::control::service::{Source, WriteError};
 use crate::machine::commands::{self, RevokeToken, RotateToken};
 use crate::machine::state::Reply;
 
-/// A token that outlives its maker's memory is a leak waiting: a year at most.
+/// The longest token lifetime. A forgotten token that never expires is likely to leak eventually.
 const TTL_MAX: Millis = Millis::seconds(366 * 86_400);
 
 type Made = New<201, TokenMade>;
@@ -37,7 +39,7 @@ async fn list(call: Call) -> Result<Tokens, Problem> {
     let reading = call.read().await?;
     let state = &reading.state;
     let now = state.head.clock.wall_ms.max(call.api.core.wall_ms());
-    // A spent join token opens nothing but its own joiner's retry.
+    // Hide used join tokens, which are valid only for a retry by the host that used them.
     let tokens = state.tokens.values().filter(|token| !token.is_spent());
     Ok(Tokens {
         tokens: tokens.map(|token| Token::of(token, now)).collect(),
@@ -116,8 +118,9 @@ async fn register(
     shown(call, id, hash, secret).await
 }
 
+/// Builds the response. It includes the secret only if the stored token has that secret's hash.
 async fn shown(call: &Call, id: String, hash: Digest, secret: String) -> Result<Made, Problem> {
-    // The same request again answers with the first one's token, whose secret nobody keeps.
+    // A repeated request resolves to the first request's token, whose secret was not stored.
     let (reading, confirmed) = call.read_back().await?;
     let token = reading.state.tokens.get(&id);
     let is_new = token.is_some_and(|token| token.hash == hash);
@@ -152,7 +155,8 @@ fn ttl(given: Option<&str>, default: Millis) -> Result<u64, Problem> {
     Ok(ttl.0)
 }
 
-/// The same pattern as a node's name: it stands in paths, logs and the journal.
+/// Validates a token ID. It follows the rules for node names, because it appears in paths, logs and
+/// the journal.
 fn token_id(text: &str) -> Result<String, Problem> {
     let name = node_name(text).map_err(|_| {
         Kind::MalformedTokenId.problem(format!("`{}` is not a valid token ID", clipped(text)))
