@@ -1,4 +1,10 @@
-//! The daemon: it wires the floors together. Each floor's own work is done there, not here.
+//! The daemon's startup and wiring, and the subcommands that work on the local host's files.
+//!
+//! `serve` assembles the Raft member, the control plane, the host agent and the listeners from the
+//! configuration. Their logic is in their own modules.
+//!
+//! `command` is the binary's entry point. It runs the local subcommands, such as `adopt`, `doctor`,
+//! `cluster init` and `cluster join`, and passes the others to `cli`.
 
 mod adopt;
 mod chance;

@@ -1,10 +1,13 @@
-//! Values that database nodes and programs keep at this member. They end with the process; a value from below its key's
-//! floor is never given.
+//! The in-memory LRU cache behind the cache API. Each member has its own, which is lost when the
+//! daemon stops.
+//!
+//! Every value carries a cache epoch. The cluster replicates only each key's minimum valid epoch
+//! (its `floor`), and a value from an earlier epoch is never returned.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
-/// Beyond it goes what was not asked for the longest.
+/// The capacity, counting keys and values. Beyond it, the least recently used entries are evicted.
 const BYTES_MAX: usize = 64 << 20;
 
 #[derive(Debug, Default)]
@@ -14,7 +17,7 @@ pub struct Cache(Mutex<Entries>);
 struct Entries {
     by_key: BTreeMap<String, Entry>,
     bytes: usize,
-    /// Of uses, by which the oldest is known.
+    /// A counter that increases with every access, used to order entries by recency.
     uses: u64,
     asked: u64,
     hits: u64,
@@ -27,11 +30,11 @@ struct Entry {
     used: u64,
 }
 
-/// A value, and the epoch in which it was true.
+/// A cached value and the cache epoch in which it was valid.
 pub type Kept = (Vec<u8>, u64);
 
 impl Cache {
-    /// `floor`: of this key.
+    /// Returns the value for `key`. If its epoch is below `floor`, evicts it and returns `None`.
     pub fn get(&self, key: &str, floor: u64) -> Option<Kept> {
         let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         entries.uses += 1;
@@ -47,7 +50,8 @@ impl Cache {
         Some((entry.value.clone(), entry.epoch))
     }
 
-    /// A newer value stays.
+    /// Stores a value. Returns `false` without storing it if the key has a value from a later
+    /// epoch.
     pub fn set(&self, key: String, value: Vec<u8>, epoch: u64) -> bool {
         let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if entries
@@ -72,7 +76,7 @@ impl Cache {
         true
     }
 
-    /// Of all that was asked for, what was here.
+    /// Returns the fraction of reads that were hits.
     pub fn hit_ratio(&self) -> f64 {
         let entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         entries.hits as f64 / entries.asked.max(1) as f64
@@ -98,11 +102,7 @@ mod tests {
         assert_eq!(cache.get("row", 4), Some((b"old".to_vec(), 4)));
         assert_eq!(cache.get("row", 5), None);
         assert_eq!(cache.hit_ratio(), 0.5);
-        assert_eq!(
-            cache.get("row", 0),
-            None,
-            "it is not kept for a lower floor"
-        );
+        assert_eq!(cache.get("row", 0), None, "an invalidated value is evicted");
         assert!(cache.set("row".to_owned(), b"new".to_vec(), 6));
         assert!(!cache.set("row".to_owned(), b"old".to_vec(), 5));
         assert_eq!(cache.get("row", 5), Some((b"new".to_vec(), 6)));
@@ -116,6 +116,9 @@ mod tests {
             cache.get("0", 0);
         }
         assert!(cache.get("0", 0).is_some() && cache.get("69", 0).is_some());
-        assert!(cache.get("1", 0).is_none(), "not asked for the longest");
+        assert!(
+            cache.get("1", 0).is_none(),
+            "the least recently used entry is evicted"
+        );
     }
 }

@@ -1,13 +1,18 @@
-//! What this host's clocks say about time that passed. They are read through the store's `HostClock`, so
-//! that tests can jump them; nothing is decided on them here.
+//! Computes outage durations and timestamps from this host's clocks.
+//!
+//! The functions are pure. Their callers read the clocks through `HostClock`, so that tests can
+//! make them jump.
 
 use aegis_updates_raft::store::{Appended, Moment};
 
 use crate::machine::state::Head;
 
-/// How long this host has appended nothing, in milliseconds, as far as it was there to see. Within one boot the boot
-/// clock says it, which runs on through suspend and never jumps. Across boots it is the time since this one began:
-/// only the wall clock could say more, and a jump of it must not be taken for an outage.
+/// Returns the milliseconds since this host last appended an entry, counting only time during which
+/// it was up.
+///
+/// Within one boot this uses the boot clock, which includes suspend and never jumps. After a reboot
+/// it is the time since boot. Only the wall clock could measure more, and a wall-clock jump must
+/// not look like an outage.
 pub fn idle_ms(newest: &Appended, now: &Moment) -> u64 {
     if newest.boot_id == now.boot_id {
         return now.boottime_ms.saturating_sub(newest.boottime_ms);
@@ -15,7 +20,8 @@ pub fn idle_ms(newest: &Appended, now: &Moment) -> u64 {
     now.boottime_ms
 }
 
-/// The longest time between two signs that there was a majority, or from the newest of them until now.
+/// Returns the longest interval without evidence of a majority: between two consecutive `signs`, or
+/// from the last one until `now`.
 pub fn silence_ms(signs: &[Appended], now: &Moment) -> Option<u64> {
     let moment = |sign: &Appended| Moment {
         boot_id: sign.boot_id.clone(),
@@ -30,8 +36,12 @@ pub fn silence_ms(signs: &[Appended], now: &Moment) -> Option<u64> {
     gaps.max()
 }
 
-/// The log's time, and as long since as is certain. `elapsed_ms` is since this member applied its newest entry; a
-/// member that was frozen may have applied it as it woke, so what it appended tells more.
+/// Estimates the cluster's wall time when clock samples from a majority are unavailable: the log's
+/// wall time, plus the time that has certainly passed since.
+///
+/// `elapsed_ms` is the time since this member applied its last entry. A frozen member may have
+/// applied that entry only when it resumed, so the time since the last append is used if it is
+/// longer.
 pub fn without_a_majority(
     head: &Head,
     newest: Option<&Appended>,
@@ -44,7 +54,7 @@ pub fn without_a_majority(
     head.clock.wall_ms.saturating_add(since_ms)
 }
 
-/// The wall clock as the log keeps it; a clock before 1970 counts as 1970.
+/// Returns the wall clock in Unix milliseconds, as stored in the log. Times before 1970 become 0.
 pub fn wall_ms(now: &Moment) -> u64 {
     u64::try_from(now.wall_ms).unwrap_or(0)
 }
@@ -78,7 +88,8 @@ mod tests {
         }
     }
 
-    /// Found by rounds 30, 64 and 156 of the real daemons: the leader that woke from an outage stamped the time before it.
+    /// A leader that resumes after being frozen must not stamp entries with the time before the
+    /// outage.
     #[test]
     fn what_was_applied_late_does_not_set_the_time_back() {
         let mut head = Head::default();

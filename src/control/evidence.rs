@@ -1,5 +1,9 @@
-//! What this leader heard of every host since its term began, with its own monotonic time of receipt.
-//! Kept nowhere else: a new leader begins with knowing nothing, which is unsafe but no failure.
+//! The leader's in-memory record of the health samples from each host, with their monotonic arrival
+//! times.
+//!
+//! The leader combines it with the Raft status into the `ClusterView` on which it bases decisions.
+//! Samples are not replicated, so a new leader starts with none. A host without a sample is
+//! unknown: it does not count as healthy, but it does not count as failed either.
 
 mod clocks;
 mod supported;
@@ -24,42 +28,46 @@ use crate::fleet::ca_replacement::Step;
 use crate::fleet::view::{ClusterView, Heard, Host, Sample, Voter};
 use crate::machine::state::State;
 
-/// A voter that lacks no more than this would take over within one replication request.
+/// A voter that is at most this many entries behind can catch up in one replication request.
 const LAG_MAX: u64 = 128;
 
-/// One for each member; used while it leads.
+/// The health samples of the current term. Every member has one, but only the leader's is used.
 #[derive(Default)]
 pub struct Evidence {
     listening: Mutex<Option<Listening>>,
     arrived: Notify,
-    /// The view before, for its memory alone: with a thousand hosts, making it anew costs more than deciding on it.
+    /// The previous view, kept only to reuse its allocation. With a thousand hosts, allocating a
+    /// view costs more than making a decision.
     spare: Mutex<Arc<ClusterView>>,
 }
 
-/// What was heard since `since`, when this member began to lead `term`.
+/// Everything received since `since`, when this member started to lead `term`.
 struct Listening {
     term: u64,
     since: Instant,
     hosts: BTreeMap<NodeName, Known>,
-    /// What each other member's wall clock showed, as far as it said so.
+    /// Each member's last reported wall clock, and when the report arrived.
     clocks: BTreeMap<MemberId, (Instant, u64)>,
 }
 
+/// What the leader knows about one host.
 #[derive(Default)]
 struct Known {
     newest: Option<(Instant, Arc<Sample>)>,
-    /// Came with the newest sample.
+    /// The cluster versions that the daemon supports, from the latest sample.
     supports: Option<version::Supported>,
-    /// As well.
+    /// The last completed CA rotation step, from the latest sample.
     replaced: Option<Step>,
     applied: Option<u64>,
     unhealthy_since: Option<Instant>,
+    /// The time and result of the leader's last probe of the database.
     probed: Option<(Instant, bool)>,
+    /// When such a probe last succeeded.
     served: Option<Instant>,
 }
 
 impl Evidence {
-    /// Takes a host's sample while this member leads `term`.
+    /// Records a host's health sample, received as the leader of `term`.
     pub fn take(
         &self,
         term: u64,
@@ -94,7 +102,7 @@ impl Evidence {
         self.arrived.notify_one();
     }
 
-    /// How far that host has followed the log and a replacement of the cluster's CA, as it said with its newest sample.
+    /// Records the applied index and CA rotation step that came with a host's latest sample.
     pub fn followed(&self, term: u64, node: &NodeName, applied: Option<u64>, step: Option<Step>) {
         let mut listening = self.lock();
         let listening = listening.as_mut().filter(|known| known.term == term);
@@ -103,7 +111,7 @@ impl Evidence {
         }
     }
 
-    /// The outcome of this leader's own look at the database of a silent host.
+    /// Records the result of the leader's own probe of an unreachable host's database.
     pub fn probed(&self, term: u64, node: NodeName, serves: bool) {
         self.probed_at(term, node, serves, Instant::now());
     }
@@ -120,12 +128,12 @@ impl Evidence {
         }
     }
 
-    /// Wakes one waiter for each sample that arrives.
+    /// Waits for the next sample. Each sample wakes one waiter.
     pub async fn arrival(&self) {
         self.arrived.notified().await;
     }
 
-    /// True when this leader heard the host within `within`.
+    /// Whether the host's latest sample in this term is at most `within` old.
     pub fn heard_within(&self, term: u64, node: &NodeName, within: Duration) -> bool {
         let listening = self.lock();
         let known = listening.as_ref().filter(|known| known.term == term);
@@ -135,7 +143,8 @@ impl Evidence {
             .is_some_and(|(at, _)| at.elapsed() <= within)
     }
 
-    /// Everything that decisions rest on beside the state.
+    /// Builds the `ClusterView`, which holds every input to a decision other than the cluster
+    /// state.
     pub fn view(&self, state: &State, consensus: &ConsensusView) -> Arc<ClusterView> {
         let leading = consensus.role == Role::Leader;
         let term = &state.head.term;
@@ -162,7 +171,7 @@ impl Evidence {
         spare.clone()
     }
 
-    /// What faces show of it.
+    /// Returns the status of each host for the API.
     pub fn hosts(&self, state: &State, consensus: &ConsensusView) -> BTreeMap<NodeName, HostView> {
         let view = self.view(state, consensus);
         let supported = self.supported(consensus.term);
@@ -184,7 +193,7 @@ impl Evidence {
     }
 }
 
-/// A new term forgets what an older one heard.
+/// Returns the samples of `term`, discarding those of any other term.
 fn listening_to(listening: &mut Option<Listening>, term: u64, now: Instant) -> &mut Listening {
     let stale = listening.as_ref().is_none_or(|known| known.term != term);
     if stale {
@@ -199,7 +208,7 @@ fn listening_to(listening: &mut Option<Listening>, term: u64, now: Instant) -> &
 }
 
 impl Listening {
-    /// Writes over every host, and leaves exactly the state's.
+    /// Overwrites `hosts` with the current status of exactly the nodes in `state`.
     fn tell(&self, hosts: &mut BTreeMap<NodeName, Host>, state: &State, now: Instant) {
         if !hosts.keys().eq(state.nodes.keys()) {
             let names = state.nodes.keys().cloned();
@@ -211,7 +220,8 @@ impl Listening {
         }
     }
 
-    /// Of `before` only a reference to the very same sample is kept.
+    /// Computes one host's status. `before` is used only to reuse its `Arc` if the sample is
+    /// unchanged.
     fn host(&self, known: Option<&Known>, before: Heard, now: Instant) -> Host {
         let since = |at: Instant| now.saturating_duration_since(at);
         let nothing = Known::default();
@@ -253,13 +263,14 @@ fn voters(consensus: &ConsensusView) -> BTreeMap<MemberId, Voter> {
     consensus.voters.iter().map(voter).collect()
 }
 
-/// Whether the member is of use to a quorum now, as its leader sees it.
+/// Whether a member currently counts toward a quorum: it is the leader, or is caught up with it.
 pub fn counts(consensus: &ConsensusView, id: u64) -> bool {
     let known = consensus.replication.get(&id);
     id == consensus.id || known.is_some_and(|known| caught_up(known, consensus.last_log))
 }
 
-/// It answered lately and lacks little of the leader's log. One that holds nothing yet lacks all, however short.
+/// Whether a member responded recently and is at most `LAG_MAX` entries behind. A member with no
+/// entries is never caught up, however short the log is.
 pub fn caught_up(replication: &Replication, last_log: Option<u64>) -> bool {
     let last_log = last_log.unwrap_or(0);
     let near = |matched| last_log.saturating_sub(matched) <= LAG_MAX;
@@ -273,7 +284,7 @@ mod tests {
     use super::*;
     use crate::base::ids::Generation;
 
-    /// A young cluster's log is shorter than what one may lack.
+    /// The whole log of a new cluster is shorter than `LAG_MAX`.
     #[test]
     fn one_that_holds_nothing_has_not_caught_up_with_a_short_log() {
         let known = |matched| Replication {

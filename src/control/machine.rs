@@ -1,5 +1,8 @@
-//! The product's machine as the replicated application: bytes are turned into submissions, what applying
-//! them changed into rows. What a command does is in `machine`; nothing here decides.
+//! Adapts the deterministic state machine in `crate::machine` to the Raft crate's `Application`
+//! trait.
+//!
+//! It decodes each committed entry, applies it, converts the changes to storage rows, and publishes
+//! the new state to readers. The behavior of each command is defined in `crate::machine`.
 
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
@@ -22,34 +25,38 @@ use crate::machine::submission::{Position, Submission};
 use crate::machine::{apply, image, records, refusal::Refusal, snapshots};
 use crate::migration::{self, checkpoint};
 
-/// The first byte of a submission's payload. [`checkpoint`] uses 2. A later layout gets a later number, and
-/// is written only once every member can read it.
+/// The first byte of a submission's payload, which identifies its encoding. A migration checkpoint
+/// uses 2. A new encoding gets a new number, and may be written only once every member can read it.
 const LAYOUT: u8 = 1;
 
-/// Applies entries to the state that [`Published`] shows.
+/// Applies committed entries to the state in `PublishedState`.
 pub struct Machine {
     published: Arc<Published>,
-    /// Tripped when what was applied cannot be written down: a member that went on would forget it.
+    /// Stops the daemon if an entry cannot be applied or its changes cannot be stored. Continuing
+    /// would lose them.
     fatal: Fatal,
 }
 
-/// The state as this member last applied it. A reader may keep its copy as long as it likes: copies share their rows
-/// ([`crate::base::shared`]), and an entry that is applied meanwhile copies what it changes.
+/// The latest applied state, shared with readers, and the channels that announce changes to it.
+///
+/// A reader can hold its copy indefinitely. Copies share their rows (see `base::shared`), and
+/// applying an entry copies only the rows that it changes.
 #[derive(Debug)]
 pub struct Published {
     state: RwLock<Arc<State>>,
     newest: watch::Sender<Newest>,
     index: watch::Sender<u64>,
     recent: Mutex<Recent>,
-    /// What the records were when the fence of the newest snapshot went up.
+    /// This member's digest of the operator-managed state, as of the latest state snapshot's write
+    /// fence.
     found: watch::Sender<Option<Found>>,
     fenced: Mutex<Option<Fenced>>,
 }
 
-/// A snapshot, and the digest of the records here.
+/// A state snapshot's ID, and the digest that this member computed for it.
 pub type Found = (SnapshotId, Digest);
 
-/// The newest entry applied here, and when.
+/// The index of the last applied entry, and when it was applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Newest {
     pub index: u64,
@@ -86,12 +93,12 @@ impl Published {
             .clone()
     }
 
-    /// Wakes when entries were applied.
+    /// Returns a receiver that is notified after each batch of applied entries.
     pub fn watch(&self) -> watch::Receiver<Newest> {
         self.newest.subscribe()
     }
 
-    /// As [`Published::watch`], for those who care only how far.
+    /// Like `watch`, but carries only the applied index.
     pub fn watch_index(&self) -> watch::Receiver<u64> {
         self.index.subscribe()
     }
@@ -109,7 +116,8 @@ impl Published {
         *self.newest.borrow()
     }
 
-    /// Journal records after that place, oldest first, if all of them are still in memory.
+    /// Returns the journal records after `after`, oldest first, or `None` if some are no longer in
+    /// memory.
     pub fn recent(&self, after: Place, limit: usize) -> Option<Vec<Arc<Record>>> {
         let recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
         recent.after(after, limit)
@@ -129,7 +137,7 @@ impl Published {
         self.wake();
     }
 
-    /// Whoever looks sees it; nobody is woken.
+    /// Updates the last applied entry without waking any watcher.
     fn note(&self, index: u64) {
         let at = Instant::now();
         self.newest.send_if_modified(|newest| {
@@ -160,7 +168,8 @@ impl Machine {
         }
     }
 
-    /// What the records are, where a fence went up for that. Now: the next entry may change them.
+    /// If the entry at `index` raised a write fence, captures the state and its digest for the
+    /// state snapshot. This must happen immediately, because the next entry can change the state.
     fn look(&self, state: &State, index: u64) {
         if let Some(id) = snapshots::begun_at(state, index) {
             let fenced = Some((id, Arc::new(state.clone())));
@@ -211,7 +220,7 @@ impl Application for Machine {
             }
             EntryKind::Normal { .. } => {
                 let applied = apply_payload(state, position, payload);
-                // Applied as this version understands it, it would give another state than the others'.
+                // Stop at an unsupported cluster version, or this member's state could diverge.
                 let supported = version::Supported::OURS.check(state.head.version);
                 match applied.and_then(|applied| supported.map(|()| applied)) {
                     Ok((result, facts)) => {
@@ -229,7 +238,8 @@ impl Application for Machine {
         let rows = facts.iter().map(journal_row).collect();
         let first = state.head.journal.pruned + 1;
         let journal_from = (first > pruned + 1).then(|| Record::key(first, 0));
-        // Before the state can be seen: whoever finds a plan ended there looks for the records of its end.
+        // Publish the journal records before the state. A reader that sees a finished plan expects
+        // to find the records of its completion.
         self.published.remember(facts);
         self.published.note(entry.index);
         Applied {
@@ -263,7 +273,8 @@ impl Application for Machine {
         changed.into_iter().map(application).collect()
     }
 
-    /// Once for all entries of a run: whoever is woken reads the state, and would hold up the next of them.
+    /// Wakes the watchers once per batch. A woken reader locks the state, which would delay the
+    /// remaining entries.
     fn caught_up(&mut self) {
         self.published.wake();
     }
@@ -282,7 +293,7 @@ fn apply_payload(
     payload: &[u8],
 ) -> Result<(Result<Reply, Refusal>, Vec<Record>), String> {
     if payload.is_empty() {
-        // No version can read it: it counts as applied on every member alike, and changes nothing else.
+        // No version can decode an empty entry, so every member applies it as a no-op.
         apply::apply_first_of_term(state, position);
         let detail = "an entry is empty".to_owned();
         return Ok((Err(Refusal::Internal { detail }), Vec::new()));
@@ -294,8 +305,8 @@ fn apply_payload(
 
 fn journal_row(record: &Record) -> Row {
     let mut value = Vec::with_capacity(USUAL_BYTES);
-    // A record is plain data with text keys, which JSON always holds; a row that could not be
-    // written would still keep its place.
+    // Serialization cannot fail, because a record is plain data with string keys. If it did, the
+    // row would still occupy its position.
     let _ = serde_json::to_writer(&mut value, record);
     Row {
         column: Column::Journal,
@@ -304,7 +315,7 @@ fn journal_row(record: &Record) -> Row {
     }
 }
 
-/// What goes into the log for a submission.
+/// Encodes a submission as the payload of a log entry.
 pub fn encode_submission(submission: &Submission) -> Result<Vec<u8>, rmp_serde::encode::Error> {
     let mut bytes = Vec::with_capacity(USUAL_BYTES);
     bytes.push(LAYOUT);
@@ -312,8 +323,8 @@ pub fn encode_submission(submission: &Submission) -> Result<Vec<u8>, rmp_serde::
     Ok(bytes)
 }
 
-/// Reads what [`encode_submission`] wrote. Whoever proposes an entry can read it; one that cannot be read here was
-/// written by a newer daemon.
+/// Decodes the payload of a log entry. A daemon can decode every entry that it proposes, so a
+/// failure means that a newer daemon wrote it.
 pub fn decode_submission(payload: &[u8]) -> Result<Submission, String> {
     let unknown = |why: String| {
         format!("this daemon does not recognize the entry ({why}); start the newer daemon")
@@ -330,11 +341,12 @@ pub fn decode_submission(payload: &[u8]) -> Result<Submission, String> {
 }
 
 fn encode_reply(result: &Result<Reply, Refusal>) -> Vec<u8> {
-    // Plain data always encodes; an empty reply reads as an unknown outcome, which is true then.
+    // Encoding plain data cannot fail. If it did, the empty reply would correctly be reported as an
+    // unknown outcome.
     rmp_serde::to_vec_named(result).unwrap_or_default()
 }
 
-/// Reads what [`Machine`] gave as the reply of an entry.
+/// Decodes the reply that `StateMachine` returned for an entry.
 pub fn decode_reply(bytes: &[u8]) -> Result<Result<Reply, Refusal>, String> {
     packed::decode(bytes).map_err(|error| format!("failed to decode a reply: {error}"))
 }
@@ -400,7 +412,8 @@ mod tests {
         Ok((machine, published, fatal))
     }
 
-    /// Neither this entry nor the next is applied, and nothing of them is written.
+    /// Asserts that the entry is fatal: neither it nor the next entry is applied, and no rows are
+    /// written.
     fn stops_at(bytes: &[u8]) {
         let (mut machine, published, fatal) = restored(&formed()).unwrap();
         assert_eq!(machine.apply(&entry(7), bytes), Applied::default());
@@ -425,7 +438,7 @@ mod tests {
         encode_submission(&create).unwrap()
     }
 
-    /// A held state once made every entry copy the whole of it; one client that waited for a plan was enough.
+    /// Otherwise a single client that waits for a plan would make every entry copy the whole state.
     #[test]
     fn a_reader_that_keeps_its_state_makes_an_entry_copy_only_what_it_changes() {
         let (mut machine, published, fatal) = restored(&formed()).unwrap();

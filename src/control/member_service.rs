@@ -1,5 +1,10 @@
-//! What this member does for its clients, for other members and for its own host: each request is
-//! answered here or by the leader. How it arrives is not known here.
+//! `MemberService` handles requests from API clients, from other members and from the local host
+//! agent. It either serves a request locally or forwards it to the leader, and is independent of
+//! the transport.
+//!
+//! This file defines the type, its dependency on the local host, and leader forwarding. Each
+//! submodule adds the methods for one feature, such as joining, membership changes, permits,
+//! previews or CA rotation.
 
 mod authority;
 mod join;
@@ -39,13 +44,14 @@ use crate::machine::commands::MoveNode;
 use crate::releases::repository::Repository;
 use crate::snapshots::Signed;
 
-/// A question to the leader is asked again this soon after leadership moved.
+/// The delay before retrying a request that no leader accepted.
 const AGAIN: Duration = Duration::from_millis(50);
 
-/// What this member needs of the host that it stands on.
+/// The operations that a member needs from its host, such as downloads and file access. The daemon
+/// provides the implementation.
 pub trait LocalHost: Send + Sync + 'static {
-    /// Whether the artifact answers from this host, and its free disk.
-    /// `origins`: where the cluster lets artifacts come from.
+    /// Checks whether this host can fetch and install a release, and reports its free disk space.
+    /// `origins` is the cluster's allowlist of download URLs.
     fn look(&self, ask: HostCheckRequest, origins: Vec<String>) -> BoxFuture<'_, HostCheck>;
 
     /// Describes the limits of the data checks on this host.
@@ -53,7 +59,7 @@ pub trait LocalHost: Send + Sync + 'static {
         Box::pin(ready(Vec::new()))
     }
 
-    /// The digest of the file at `url` by the `SHA256SUMS` beside it, else why there is none.
+    /// Looks up the digest of the file at `url` in the `SHA256SUMS` file beside it.
     fn published_digest(
         &self,
         _url: String,
@@ -64,7 +70,7 @@ pub trait LocalHost: Send + Sync + 'static {
         ))
     }
 
-    /// See `Service::program_in`.
+    /// See `Service::binary_digest_in_archive`.
     fn program_in(
         &self,
         _url: String,
@@ -76,7 +82,7 @@ pub trait LocalHost: Send + Sync + 'static {
         ))
     }
 
-    /// Keeps what a person sends, if it has this digest, and says that of the program.
+    /// Stores an upload if it matches the digest, and returns the digest of its binary.
     fn keep_artifact(
         &self,
         _sha256: Digest,
@@ -85,7 +91,8 @@ pub trait LocalHost: Send + Sync + 'static {
         Box::pin(ready(Err("this host does not support uploads".to_owned())))
     }
 
-    /// What a release repository has, by this host's own judgement; from the log where `origins` are none.
+    /// Reads a release repository's metadata and verifies it against this host's root of trust. If
+    /// `origins` is `None`, uses the copy in the cluster state.
     fn read_repository(
         &self,
         _repository: Repository,
@@ -97,40 +104,41 @@ pub trait LocalHost: Send + Sync + 'static {
         ))))
     }
 
-    /// What this host has of a binary, from `offset` on.
+    /// Returns a chunk of a release that this host stores, starting at `offset`.
     fn piece(&self, _sha256: Digest, _offset: u64) -> BoxFuture<'_, Option<Piece>> {
         Box::pin(ready(None))
     }
 
-    /// The last lines of its database's log.
+    /// Returns the last lines of the database's log.
     fn database_log(&self, _lines: usize) -> BoxFuture<'_, Result<Vec<String>, String>> {
         Box::pin(ready(Err("this host has no database log".to_owned())))
     }
 
-    /// The database of this host may be sent requests.
+    /// Whether this host's database may receive traffic.
     fn database_ready(&self) -> bool;
 
-    /// Where this host is reached now. `None`: where the log says.
+    /// Returns this host's configured addresses, or `None` to keep those in the cluster state.
     fn addresses(&self) -> Option<MoveNode> {
         None
     }
 
-    /// Writes them down, for this program's user alone, durable when it returns. Blocking.
+    /// Durably writes the keys to files that only the daemon's user can read. Blocking.
     fn keep(&self, _keys: &Keys) -> Result<(), pki::Error> {
         Ok(())
     }
 }
 
+/// The local member's request handler. Implements `Service`.
 pub struct MemberService {
     replica: Replica,
     identity: Identity,
     held: Held,
     local_host: Arc<dyn LocalHost>,
-    /// What this host said of itself last, and when.
+    /// The local host's latest health sample, and when it was taken.
     said: Mutex<Option<(Instant, Sample)>>,
-    /// One membership change from here at a time.
+    /// Serializes the membership changes that this member makes.
     changing: tokio::sync::Mutex<()>,
-    /// One change of this host's keys at a time.
+    /// Serializes changes to this host's certificates and keys.
     renewing: tokio::sync::Mutex<()>,
 }
 
@@ -160,7 +168,7 @@ impl MemberService {
         self.local_host.piece(sha256, offset).await
     }
 
-    /// With this member's key.
+    /// Signs `statement` with this member's private key.
     pub fn sign(&self, statement: &str) -> Option<Signed> {
         let signed = self.held.keys().credentials.sign(statement.as_bytes());
         let signed = signed
@@ -175,8 +183,8 @@ impl MemberService {
         self.replica.opened_term().is_some()
     }
 
-    /// Ends when this member has known of no quorum for a whole write timeout: whatever waits for one is
-    /// answered then, however long it may take with one (SPEC §2).
+    /// Completes once this member has seen no quorum for a full write timeout. Long operations race
+    /// against it, so that they fail promptly without a quorum, however long their own timeout is.
     async fn patience(&self) {
         let limit = self.replica.timeouts().write;
         let mut left = limit;
@@ -186,8 +194,8 @@ impl MemberService {
         }
     }
 
-    /// How long ago consensus last showed this member a quorum: acknowledgements if it leads, else a
-    /// leader's voice.
+    /// Returns the time since the last evidence of a quorum: a majority's acknowledgement on the
+    /// leader, or contact from the leader on other members.
     fn quorum_age(&self) -> Duration {
         let view = self.replica.consensus();
         let age = match view.role {
@@ -197,8 +205,10 @@ impl MemberService {
         age.unwrap_or(Duration::MAX)
     }
 
-    /// Puts a question to whoever leads: `here` answers it on the leader itself. Asked again while it is
-    /// certain that nobody took it, and given up when there is no quorum.
+    /// Sends a request to the leader, or calls `here` if this member is the leader.
+    ///
+    /// Retries only while it is certain that no leader acted on the request. Gives up after
+    /// `within`, or earlier if the quorum is lost.
     async fn ask_leader<'a, A, T, F>(
         &'a self,
         path: &'static str,

@@ -1,4 +1,14 @@
-//! The control floor: what stands between the replicated core and whoever asks something of it.
+//! The control plane, which connects the deterministic state machine to Raft, the HTTP API and the
+//! host agent.
+//!
+//! `service` defines the interface that the HTTP API calls, and `member_service` implements it,
+//! forwarding to the leader where necessary. `replica` proposes commands and reads the state,
+//! `machine` applies committed entries, and `peers` carries the requests between members that are
+//! not part of Raft.
+//!
+//! Every daemon also runs the background tasks defined here. `reconciler`, `term`, `notifier` and
+//! `releases` act only on the leader, and `snapshots` acts on every member. The rules themselves
+//! are in `crate::machine` and `crate::decision`, which do no I/O.
 
 pub mod service;
 pub mod snapshots;

@@ -1,6 +1,9 @@
-//! One message for each event that people want to hear of, not for each step: a plan begins, pauses, goes back, ends. The
-//! leader sends them in the journal's order, each until it was taken, and notes in the log how far it came; whoever leads
-//! next goes on from there. A message may so come twice, with the same id.
+//! Sends notifications of major events, such as a plan that starts, pauses, rolls back or ends, to
+//! a webhook or a local command.
+//!
+//! The leader delivers them in journal order and retries each until it is accepted. It records its
+//! position in the cluster state, so that the next leader resumes there. Delivery is at least once,
+//! and a repeated message has the same ID.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -27,35 +30,37 @@ use crate::machine::state::State;
 use crate::plans::plan::Plan;
 use crate::plans::spec::Kind;
 
-/// The journal is looked at this often where nothing was to be told.
+/// How often the journal is checked for new records.
 const LAP: Duration = Duration::from_secs(1);
-/// Until the first place is noted, whatever begins is past when it is: a plan of that second was never told.
+/// The poll interval until the first cursor is recorded. Events before that cursor are never sent,
+/// so a longer interval could miss a plan that starts right away.
 const FIRST_LAP: Duration = Duration::from_millis(50);
 const PAGE: usize = 256;
-/// For a server to take a message, and for a program to end.
+/// The time limit for the webhook request, and for the command.
 const LIMIT: Duration = Duration::from_secs(20);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
-/// What nobody took for so long, nobody wants to be woken for.
+/// Events older than this are dropped, because they are no longer worth alerting on.
 const STALE_MS: u64 = 24 * 3_600_000;
-/// Carries the time and the signature: HMAC-SHA256 over `TIME.BODY`, in hexadecimal digits.
+/// The header with the timestamp and the signature, a hex-encoded HMAC-SHA256 of `TIME.BODY`.
 const SIGNATURE: &str = "x-aegis-updates-signature";
 
-/// Whom to tell. The same on every host, since any may lead; it holds secrets, so it stands in no log.
+/// The `[notify]` section of the configuration. It must be the same on every host, because any host
+/// can become the leader. It involves secrets, so it is not replicated through the log.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Notify {
-    /// A file with the URL to which each message is posted.
+    /// A file that contains the webhook URL.
     pub url_file: Option<PathBuf>,
-    /// A file with the secret by which messages are signed.
+    /// A file that contains the key for signing webhook requests.
     pub secret_file: Option<PathBuf>,
-    /// A program of this host, with its arguments: it gets each message on its standard input.
+    /// A local command and its arguments. It receives each message on standard input.
     pub command: Vec<String>,
 }
 
-/// What is sent, as JSON.
+/// The JSON body of a notification.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Message {
-    /// Its place in the journal: the same when it is sent again.
+    /// The event's position in the journal. It is the same in every delivery attempt.
     pub id: String,
     pub cluster: String,
     pub event: &'static str,
@@ -63,12 +68,13 @@ pub struct Message {
     pub text: String,
     pub by: String,
     pub reason: Option<String>,
-    /// What it has cost until now, for whoever wonders whether clients noticed.
+    /// How many nodes have been out of rotation and for how long, to show the impact on clients.
     pub cost: Option<String>,
-    /// What to type.
+    /// The command to run for details.
     pub help: &'static str,
 }
 
+/// Delivers notifications while this member is the leader, until `stop` changes.
 pub async fn run(service: Arc<MemberService>, whom: Notify, mut stop: watch::Receiver<bool>) {
     if whom == Notify::default() {
         return;
@@ -89,6 +95,7 @@ pub async fn run(service: Arc<MemberService>, whom: Notify, mut stop: watch::Rec
     }
 }
 
+/// Delivers the events in the next page of the journal.
 async fn tell_what_is_new(service: &MemberService, whom: &Notify) {
     let replica = service.replica();
     let leads = || replica.opened_term().is_some();
@@ -96,7 +103,7 @@ async fn tell_what_is_new(service: &MemberService, whom: &Notify) {
         return;
     }
     let state = replica.state();
-    // Whoever has just asked for messages wants none of the past.
+    // Notifications were just enabled. Start at the current entry and do not replay the history.
     let Some(from) = state.head.notified else {
         return note(service, (state.head.applied, 0)).await;
     };
@@ -121,7 +128,7 @@ async fn tell_what_is_new(service: &MemberService, whom: &Notify) {
             note(service, place).await;
         }
     }
-    // So that long stretches without news are not read again and again.
+    // Move past a full page even if it had no events, so that it is not read again.
     if let Some(last) = records.last().filter(|_| records.len() == PAGE) {
         note(service, (last.index, last.ordinal)).await;
     }
@@ -135,7 +142,8 @@ async fn note(service: &MemberService, place: Place) {
     }
 }
 
-/// `None`: a step, of which nobody needs to hear.
+/// Builds the notification for a journal record, or returns `None` if the record is not a major
+/// event.
 pub fn message(state: &State, record: &Record) -> Option<Message> {
     let (event, help) = match &record.fact {
         Fact::PlanStatus { from, to, .. } => match (from.as_str(), to.as_str()) {
@@ -155,7 +163,7 @@ pub fn message(state: &State, record: &Record) -> Option<Message> {
     };
     let (plan, _) = record.fact.about();
     let plan = plan.and_then(|id| state.plans.get(&id));
-    // Whoever is woken by it has no list of plans at hand.
+    // Describe the plan, because its ID alone means little to the recipient of an alert.
     let text = match (&record.fact, plan) {
         (
             Fact::PlanStatus {
@@ -199,7 +207,7 @@ fn subject(plan: &Plan) -> String {
 
 fn cost_until_now(state: &State, plan: &Plan) -> Option<String> {
     let mut plan = plan.clone();
-    // A node that is still out has not been counted yet.
+    // Include nodes that are still out of rotation, which the plan has not counted yet.
     if !plan.status.is_final() {
         plan.end_count(state.run_ms());
     }
@@ -230,7 +238,7 @@ impl Notify {
         if let Some(file) = &self.secret_file {
             request = request.header(SIGNATURE, signature(&read(file).await?, unix_s, body));
         }
-        // The URL may hold a secret, and stands in no error.
+        // The URL can contain a secret, so it is removed from errors.
         let answer = request.body(body.to_owned()).send().await;
         let answer = answer.map_err(|error| cause(&error.without_url()))?;
         match answer.status().is_success() {
@@ -240,6 +248,7 @@ impl Notify {
     }
 }
 
+/// Returns the value of the signature header for `body`.
 pub fn signature(secret: &str, unix_s: u64, body: &str) -> String {
     let key = hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes());
     let tag = hmac::sign(&key, format!("{unix_s}.{body}").as_bytes());
@@ -256,7 +265,7 @@ async fn read(file: &PathBuf) -> Result<String, String> {
 mod tests {
     use super::*;
 
-    /// As `printf '1700000000.{}' | openssl dgst -sha256 -hmac secret` has it.
+    /// The expected value is from `printf '1700000000.{}' | openssl dgst -sha256 -hmac secret`.
     #[test]
     fn whoever_has_the_secret_can_check_the_signature() {
         assert_eq!(

@@ -1,4 +1,7 @@
-//! The cluster as the driver of this member's own host sees it. Nothing is decided here.
+//! Implements `Link`, the host agent's interface to the cluster, on top of the local member.
+//!
+//! The agent reads its node's intent (desired state) through it, and sends reports, permit requests
+//! and health samples to the leader. This adapter makes no decisions.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,6 +27,7 @@ use crate::machine::commands::roll_newest;
 use crate::plans::spec::{Release, Until};
 use crate::releases::repository::Repository;
 
+/// Connects the agent of `node` to the member in the same daemon.
 pub struct OwnHost {
     pub member_service: Arc<MemberService>,
     pub node: NodeName,
@@ -35,6 +39,7 @@ impl Link for OwnHost {
         let node = state.nodes.get(&self.node)?;
         let intent = node.intent.as_ref();
         let plan = intent.and_then(|intent| state.plans.get(&intent.plan));
+        // Run time stands still without commits, so an isolated host uses its own wall clock.
         let is_over = |until: Until| match self.contact_age() < ISOLATED_AFTER.as_duration() {
             true => until.run_ms <= state.run_ms(),
             false => until.wall_ms <= Service::wall_ms(&*self.member_service),
@@ -126,7 +131,7 @@ impl Link for OwnHost {
     }
 }
 
-/// `http://host:port/` as `host:port`.
+/// Extracts `host:port` from a URL such as `http://host:port/`.
 fn host_and_port(address: &str) -> &str {
     let rest = address.split_once("://").map_or(address, |(_, rest)| rest);
     rest.split('/').next().unwrap_or(rest)

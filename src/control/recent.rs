@@ -1,5 +1,5 @@
-//! The newest records of the journal, kept in memory for those who follow it as it grows: each of them would else read
-//! the same rows from disk.
+//! An in-memory buffer of the newest journal records. Without it, every client that streams the
+//! journal would read the same rows from disk.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -7,18 +7,18 @@ use std::sync::Arc;
 use super::service::Place;
 use crate::journal::record::Record;
 
-/// Seconds of the busiest cluster, and a few hundred kilobytes.
+/// Covers several seconds on the busiest cluster, in a few hundred kilobytes.
 const RECORDS_MAX: usize = 1_024;
 
 #[derive(Debug, Default)]
 pub struct Recent {
     records: VecDeque<Arc<Record>>,
-    /// All that came after this place is here.
+    /// The buffer holds every record after this position.
     before: Place,
 }
 
 impl Recent {
-    /// Knows nothing up to the entry at `index`.
+    /// Creates an empty buffer for the records that follow the log entry at `index`.
     pub const fn after_entry(index: u64) -> Self {
         Self {
             records: VecDeque::new(),
@@ -35,7 +35,8 @@ impl Recent {
         }
     }
 
-    /// As many as `limit`, oldest first; `None` when not all that came after that place is here.
+    /// Returns up to `limit` records after `after`, oldest first, or `None` if the buffer does not
+    /// reach back that far.
     pub fn after(&self, after: Place, limit: usize) -> Option<Vec<Arc<Record>>> {
         if after < self.before {
             return None;
@@ -93,7 +94,7 @@ mod tests {
         assert_eq!(after(&recent, (15, 0), 9), Some(Vec::new()));
         let last = 100 + RECORDS_MAX as u64;
         recent.add((100..last).map(record).collect());
-        assert_eq!(after(&recent, (12, 0), 9), None, "forgotten");
+        assert_eq!(after(&recent, (12, 0), 9), None, "evicted");
         assert_eq!(after(&recent, (15, 0), 2), Some(vec![100, 101]));
     }
 }

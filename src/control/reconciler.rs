@@ -1,5 +1,9 @@
-//! The leader's loop: look, decide, propose, look again. It is woken by what was applied, by samples and
-//! by time, takes no input from whoever woke it, and keeps nothing from one lap to the next.
+//! The leader's control loop: read the state and the health samples, call `decide`, and propose the
+//! result.
+//!
+//! Applied entries, new samples and a timer wake the loop. It is level-triggered: a wakeup carries
+//! no data, and nothing is kept between iterations. A second task probes the databases of
+//! unreachable hosts.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,22 +24,24 @@ use crate::fleet::view::{ClusterView, Heard};
 use crate::machine::commands::{Command, FailHandoff};
 use crate::machine::refusal::Refusal;
 
-/// Ages grow without an event, so the loop looks by itself this often.
+/// The longest wait while a plan is active. Samples age without an event, so the loop must poll.
 const LAP_MAX: Duration = Duration::from_millis(200);
-/// Without a live plan, or while another leads, nothing hurries that no event announces.
+/// The longest wait on a follower or without an active plan, when every urgent change produces an
+/// event.
 const LAP_IDLE: Duration = Duration::from_secs(1);
-/// A burst of samples and entries is looked at once.
+/// The pause after an iteration, so that a burst of samples and entries is handled at once.
 const LAP_MIN: Duration = Duration::from_millis(10);
 const REST_PER_LOOK: u32 = 10;
-/// openraft cannot abort a handoff; its gap is over within a few elections.
+/// How long to wait for a leadership transfer. openraft cannot abort one, but it resolves within a
+/// few election timeouts.
 pub const HANDOFF_TIMEOUT: Duration = Duration::from_secs(5);
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Looks at a database from here, by the address that its node registered. True when it serves.
+/// Probes a database at its registered address, and returns whether it is serving.
 pub type Probe = Arc<dyn Fn(String) -> BoxFuture<'static, bool> + Send + Sync>;
 
-/// Runs until `stop` changes. Does nothing while this member does not lead.
+/// Runs the loop until `stop` changes. Does nothing while this member is not the leader.
 pub async fn run(replica: Replica, evidence: Arc<Evidence>, mut stop: watch::Receiver<bool>) {
     let mut applied = replica.published().watch();
     let mut progress = replica.member().watch();
@@ -59,7 +65,7 @@ pub async fn run(replica: Replica, evidence: Arc<Evidence>, mut stop: watch::Rec
                 break began.elapsed();
             }
         };
-        // While a plan runs, a cheap look is followed by a short pause.
+        // While a plan is active, a fast iteration is followed by a proportionally short pause.
         sleep(if deciding {
             LAP_MIN.min(last_lap * REST_PER_LOOK)
         } else {
@@ -69,7 +75,8 @@ pub async fn run(replica: Replica, evidence: Arc<Evidence>, mut stop: watch::Rec
     }
 }
 
-/// True when something was decided and committed: the state it left may ask for more at once.
+/// Makes one decision. Returns `true` if it was committed, because the new state may need another
+/// immediately.
 async fn lap(replica: &Replica, evidence: &Evidence) -> bool {
     if replica.member().progress().role != Role::Leader || !term::open(replica).await {
         return false;
@@ -90,7 +97,7 @@ async fn lap(replica: &Replica, evidence: &Evidence) -> bool {
     false
 }
 
-/// True when it was committed and accepted.
+/// Proposes a decision, and returns whether it was committed and accepted.
 async fn propose(replica: &Replica, term: u64, command: Command) -> bool {
     let what = name_of(&command);
     let deadline = Instant::now() + PROPOSAL_TIMEOUT;
@@ -105,13 +112,14 @@ async fn propose(replica: &Replica, term: u64, command: Command) -> bool {
         Err(WriteError::Refused(refusal @ Refusal::Internal { .. })) => {
             tracing::error!(%what, %refusal, "a decision failed with an internal error");
         }
-        // Overtaken by what was committed before it, or not committed; the next lap sees that.
+        // An earlier entry made the decision obsolete, or it was not committed. The next iteration
+        // decides again.
         Err(error) => tracing::debug!(%what, %error, "a decision was not applied"),
     }
     false
 }
 
-/// The command's variant, for the log lines of a person who looks for trouble.
+/// Returns the command's variant name, for logging.
 fn name_of(command: &Command) -> String {
     let text = format!("{command:?}");
     let name = text.split(|c: char| !c.is_alphanumeric()).next();
@@ -136,7 +144,8 @@ async fn hand_over(replica: &Replica, term: u64, target: MemberId) {
     }
 }
 
-/// Looks at the databases of silent hosts from here, so that a dead host is told from a dead daemon.
+/// Probes the databases of unreachable hosts from the leader, to distinguish a failed host from a
+/// failed daemon.
 pub async fn probe_silent(
     replica: Replica,
     evidence: Arc<Evidence>,
@@ -166,7 +175,7 @@ pub async fn probe_silent(
         }
         drop(state);
         while let Some(looked) = looks.join_next().await {
-            // A look that panicked says nothing about the database.
+            // A probe that panicked says nothing about the database.
             if let Ok((name, served)) = looked {
                 evidence.probed(term, name, served);
             }

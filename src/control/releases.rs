@@ -1,5 +1,5 @@
-//! The leader looks into the trusted release repository from time to time: a revocation is heard without anybody
-//! asking for it.
+//! The leader's task that polls the trusted release repository and commits new metadata, so that
+//! the cluster learns of revoked releases automatically.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,11 +11,13 @@ use super::member_service::MemberService;
 use super::service::{Service as _, Source};
 use crate::machine::commands::KeepMetadata;
 
-/// While a plan is live: a revocation should come before the next node.
+/// The poll interval while a plan is active, so that a revocation is seen before the next node is
+/// updated.
 const EVERY_IN_A_ROLL: Duration = Duration::from_secs(10);
 
+/// Polls the repository until `stop` changes. `interval` applies while no plan is active.
 pub async fn watch(service: Arc<MemberService>, every: Duration, mut stop: watch::Receiver<bool>) {
-    // Told once, and again when another reason replaces it.
+    // An error is logged only if it differs from the previous one.
     let mut told = None;
     let mut looked = Instant::now();
     loop {
@@ -37,6 +39,7 @@ pub async fn watch(service: Arc<MemberService>, every: Duration, mut stop: watch
     }
 }
 
+/// On the leader, downloads the repository's metadata and commits it if its versions have changed.
 async fn look(service: &MemberService) -> Result<(), String> {
     let replica = service.replica();
     let known = replica.state().repositories.get(&()).cloned();

@@ -1,5 +1,8 @@
-//! This member's copy of the core: writing through whoever leads, reading at a point in the log or as it
-//! is, and the journal. What is written is decided by others.
+//! `Replica` wraps the local Raft member with typed operations: proposing commands through the
+//! leader, reading the cluster state, and reading the journal.
+//!
+//! On the leader, it also stamps each entry with the two replicated clocks. Run time is monotonic
+//! and drives deadlines. Wall time is the time that a majority's clocks have reached.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -31,11 +34,12 @@ use crate::machine::state::State;
 use crate::machine::submission::{Submission, run_ms};
 use crate::migration;
 
-/// How soon a write is tried again when nothing announces that a try could go better: at first, and at
-/// the slowest. A hundred requests that wait for a quorum must not busy the host that waits with them.
+/// The initial and maximum delay between attempts of a write, unless an event triggers one sooner.
+/// The backoff keeps a hundred requests that wait for a quorum from loading the host.
 const AGAIN: Duration = Duration::from_millis(20);
 const AGAIN_MAX: Duration = Duration::from_millis(160);
-/// The leader answers this much sooner than its asker gives up, so that the answer still arrives.
+/// The leader's deadline for a forwarded write is this much earlier than the sender's, so that the
+/// response arrives in time.
 const ANSWER_SPARE: Duration = Duration::from_millis(100);
 
 /// How long a client's write or read may take.
@@ -54,7 +58,7 @@ impl Default for Timeouts {
     }
 }
 
-/// Clones share it.
+/// A handle to the local Raft member and its applied state. Clones share the same member.
 #[derive(Clone)]
 pub struct Replica(Arc<Inner>);
 
@@ -64,12 +68,12 @@ struct Inner {
     evidence: Arc<Evidence>,
     clock: Arc<dyn HostClock>,
     timeouts: Timeouts,
-    /// When the last entry was stamped here: two entries on their way at once must not both count the
-    /// time since the same earlier one.
+    /// When this member last stamped an entry. This keeps two concurrent proposals from both
+    /// counting the same elapsed time.
     stamped: Mutex<Instant>,
-    /// The newest moment at which the leader told this member that a majority stood behind it.
+    /// The last time that the leader confirmed to this member that it had a quorum.
     contact: Mutex<Option<Instant>>,
-    /// Said when it changes.
+    /// Whether the local clock disagrees with the majority. Stored so that only changes are logged.
     clock_is_wrong: AtomicBool,
 }
 
@@ -121,7 +125,8 @@ impl Replica {
         self.0.published.state()
     }
 
-    /// Where the cluster lets artifacts come from; nowhere before it is formed.
+    /// Returns the cluster's allowlist of download URLs, which is empty until the cluster is
+    /// formed.
     pub fn origins(&self) -> Vec<String> {
         let state = self.state();
         let cluster = state.head.cluster.as_ref();
@@ -132,8 +137,8 @@ impl Replica {
         self.0.member.view()
     }
 
-    /// The term that this member leads and whose opening entry is applied; `None` when it does not lead,
-    /// or must not decide yet.
+    /// Returns the current term if this member is its leader and has applied its `OpenTerm` entry.
+    /// A leader must not make decisions before that.
     pub fn opened_term(&self) -> Option<u64> {
         let view = self.0.member.progress();
         let state = self.state();
@@ -141,7 +146,7 @@ impl Replica {
         (view.role == Role::Leader && view.term == term.number && term.opened).then_some(view.term)
     }
 
-    /// Writes through whoever leads, within the write timeout. Tried again only while it is certain that
+    /// Writes through the leader, within the write timeout. Retries only while it is certain that
     /// nothing was appended.
     pub async fn submit(&self, call: Call) -> Result<Written, WriteError> {
         let deadline = Instant::now() + self.0.timeouts.write;
@@ -185,7 +190,8 @@ impl Replica {
         }
     }
 
-    /// Appends here, as the leader, once this term's opening entry is applied.
+    /// Proposes on this member without forwarding. Fails unless it is the leader and its term is
+    /// open.
     pub async fn write_here(&self, call: &Call, deadline: Instant) -> Result<Written, WriteError> {
         let term = self.opened_term().ok_or(Unavailable::NoLeader)?;
         self.is_known_everywhere(&call.command)?;
@@ -194,13 +200,13 @@ impl Replica {
         self.propose_in(term, call, deadline).await
     }
 
-    /// This member's store is an older copy of itself, and it takes no part.
+    /// Whether this member's store was restored from an older copy, which excludes it from Raft.
     pub fn is_outdated(&self) -> bool {
         *self.member().participation().borrow() == Participation::Outdated
     }
 
-    /// The refusal of an entry kind whose cluster version is not reached: in the log it would stop the
-    /// members that do not know it.
+    /// Rejects a command that needs a later cluster version. In the log, it would stop the members
+    /// that cannot decode it.
     fn is_known_everywhere(&self, command: &Command) -> Result<(), WriteError> {
         let (asked, current) = (command.since(), self.state().head.version);
         match asked > current {
@@ -212,7 +218,8 @@ impl Replica {
         }
     }
 
-    /// Only the leader knows which hosts answer; whatever the caller wrote is overwritten.
+    /// Overwrites the fields that only the leader can know: whether a host is reachable, and which
+    /// cluster versions the daemons support.
     fn say_who_was_heard(&self, term: u64, command: &mut Command) {
         let (node, heard) = match command {
             Command::ReleaseSlot(ReleaseSlot { node, heard, .. }) => (node, heard),
@@ -229,7 +236,7 @@ impl Replica {
         *heard = self.0.evidence.heard_within(term, node, within);
     }
 
-    /// Appends here while this member leads exactly `term`.
+    /// Proposes `call` only if this member is the leader of `term`, and waits for the result.
     pub async fn propose_in(
         &self,
         term: u64,
@@ -259,7 +266,8 @@ impl Replica {
         })
     }
 
-    /// `run` moves by the monotonic time since this member applied the previous entry, one step at most.
+    /// Adds the leader's timestamps. Run time advances by the monotonic time since the previous
+    /// entry, up to a fixed limit.
     fn stamp(&self, call: Call) -> Submission {
         let now = Instant::now();
         let applied_at = self.0.published.newest().at;
@@ -289,8 +297,11 @@ impl Replica {
         }
     }
 
-    /// What this leader's entries say of the wall clock: its own counts no more than any other voter's, and without
-    /// the word of a majority the time is the log's, and as long since as this member's monotonic clocks say.
+    /// Returns the wall time for new entries: the time that the clocks of a majority of voters have
+    /// reached. The leader's clock counts no more than any other.
+    ///
+    /// With too few clock samples, returns the log's wall time plus the monotonic time since the
+    /// last entry.
     pub fn wall_ms(&self) -> u64 {
         let own_ms = clock::wall_ms(&self.0.clock.now());
         let state = self.state();
@@ -301,7 +312,7 @@ impl Replica {
             .evidence
             .majority_wall_ms(term, voters, self.me(), own_ms);
         let Some(wall_ms) = wall_ms else {
-            // The state was read before: never longer than it is.
+            // This is read after the state, so it cannot overestimate the state's age.
             let elapsed_ms = millis(self.0.published.newest().at.elapsed());
             let newest = self.member().idle_since();
             let now = self.0.clock.now();
@@ -347,13 +358,14 @@ impl Replica {
         client::ask(&peers, leader, wire::SUBMIT, &ask, left).await?
     }
 
-    /// This member's state, once it holds all that was committed when the read began.
+    /// Performs a linearizable read: returns the state once it includes every entry that was
+    /// committed when the call started.
     pub async fn read(&self) -> Result<Arc<State>, Unavailable> {
         self.0.member.read_index(self.0.timeouts.read).await?;
         Ok(self.state())
     }
 
-    /// The leader said that a majority stood behind it at `at`.
+    /// Records that the leader confirmed a quorum at `at`.
     pub fn note_contact(&self, at: Instant) {
         let mut contact = self
             .0
@@ -377,7 +389,7 @@ impl Replica {
         view.quorum_ack_age.map_or(heard, |age| age.min(heard))
     }
 
-    /// Journal records that come after `after` in that order.
+    /// Reads up to `limit` journal records that follow `after` in the given order. Blocking.
     pub fn journal(
         &self,
         order: Order,
@@ -401,7 +413,7 @@ impl Replica {
         read.collect::<Result<_, _>>().map_err(io::Error::other)
     }
 
-    /// A call in this member's own name.
+    /// Wraps `command` in a request whose actor is this member.
     pub fn own(&self, command: Command) -> Call {
         Call {
             actor: Principal::Member { member: self.me() },

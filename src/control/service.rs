@@ -1,4 +1,9 @@
-//! What the faces need of the replicated core, wherever a request arrives. No HTTP, no Raft types.
+//! The `Service` trait, through which the HTTP API and the probe listener use the cluster, and the
+//! types in its signatures.
+//!
+//! Any member (a daemon in its Raft role) can serve any call. `MemberService` is the
+//! implementation. The trait keeps HTTP out of the control plane, and Raft out of the HTTP
+//! handlers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,72 +35,77 @@ use crate::plans::gates::BlockedGate;
 use crate::plans::spec::Spec;
 use crate::releases::repository::Repository;
 
-/// The replicated core as this member reaches it. Every call ends within the member's own timeouts.
+/// Access to the cluster through the local member. Every call is bounded by the member's timeouts.
 pub trait Service: Send + Sync + 'static {
-    /// Proposes a client's command; a follower carries it to the leader. What only the leader can
-    /// know (`ReleaseSlot::heard`) it fills in itself, whatever the caller wrote.
+    /// Proposes a client's command. A follower forwards it to the leader, which overwrites the
+    /// fields that only it can know, such as whether the host in a `ReleaseSlot` is reachable.
     fn submit(&self, call: Call) -> BoxFuture<'_, Result<Reply, WriteError>>;
 
+    /// Reads the cluster state at the given consistency level.
     fn read(&self, consistency: Consistency) -> BoxFuture<'_, Result<Reading, Unavailable>>;
 
-    /// All that is waited for and all that needs a person, asked of the leader; the most pressing first.
+    /// Asks the leader what the cluster is waiting for and what needs an operator, most urgent
+    /// first.
     fn explain(&self) -> BoxFuture<'_, Result<Vec<Wait>, Unavailable>>;
 
-    /// What executing this would meet now. Changes nothing.
+    /// Predicts what executing `spec` would do now. Changes nothing.
     fn preview(&self, spec: Spec) -> BoxFuture<'_, Result<Preview, Unavailable>>;
 
-    /// The digest of the file at this URL by the `SHA256SUMS` beside it, else why there is none.
+    /// Looks up the digest of the file at `url` in the `SHA256SUMS` file beside it.
     fn published_digest(&self, url: String) -> BoxFuture<'_, Result<Digest, String>>;
 
-    /// The digest of the program in an archive, which is fetched for it; else why there is none. `None`: it takes
-    /// longer, and who asks again hears more.
+    /// Downloads an archive and returns the digest of the database binary in it. Returns `None` if
+    /// the download is still running, in which case the caller should retry.
     fn program_in(
         &self,
         url: String,
         archive: Digest,
     ) -> BoxFuture<'_, Result<Option<Digest>, String>>;
 
-    /// Keeps what a person sends, for the other members to take the program from here; else why not.
+    /// Stores an uploaded release on this host, where other members can fetch it. Returns the
+    /// digest of its binary.
     fn keep_artifact(
         &self,
         sha256: Digest,
         upload: Upload,
     ) -> BoxFuture<'_, Result<Digest, String>>;
 
-    /// What this member has of a program, from `offset` on.
+    /// Returns a chunk of a release that this host stores, starting at `offset`.
     fn artifact(&self, _sha256: Digest, _offset: u64) -> BoxFuture<'_, Option<Piece>> {
         Box::pin(std::future::ready(None))
     }
 
-    /// What a release repository has, checked by this member's host from its own root on, else why it is not trusted.
+    /// Reads a release repository's metadata and verifies it, starting from this host's own root of
+    /// trust.
     fn read_repository(
         &self,
         repository: Repository,
         from: Source,
     ) -> BoxFuture<'_, Result<Read, trust::Error>>;
 
-    /// What the leader heard of every host. Without a leader each host is asked for its own word.
+    /// Returns the leader's view of every host. If there is no leader, asks each host directly.
     fn hosts(&self) -> BoxFuture<'_, BTreeMap<NodeName, HostView>>;
 
-    /// The last lines of the log of that member's database, else why there are none.
+    /// Returns the last lines of the database log on a member's host.
     fn database_log(
         &self,
         of: MemberId,
         lines: usize,
     ) -> BoxFuture<'_, Result<Vec<String>, String>>;
 
-    /// What this member's own host says of itself.
+    /// Returns the local host's latest health sample.
     fn own_host(&self) -> HostView;
 
-    /// How long a client waits at most while no quorum answers.
+    /// Returns the longest time that a client waits for a response while there is no quorum.
     fn answer_within(&self) -> Duration;
 
-    /// This member's own view; no message is sent.
+    /// Returns this member's Raft status without contacting other members.
     fn consensus(&self) -> Consensus;
 
     fn identity(&self) -> Identity;
 
-    /// Records that come after this place in that order, from this member's own store.
+    /// Reads up to `limit` journal records that follow `after` in the given order, from the local
+    /// store.
     fn journal(
         &self,
         order: Order,
@@ -103,10 +113,10 @@ pub trait Service: Send + Sync + 'static {
         limit: usize,
     ) -> BoxFuture<'_, Result<Vec<Arc<Record>>, Unavailable>>;
 
-    /// Wakes as entries are applied by this member.
+    /// Returns a watcher that wakes when this member applies log entries.
     fn applied(&self) -> Watcher;
 
-    /// Hands leadership to this node's member and waits until it leads.
+    /// Transfers leadership to the node `to`, and waits until it is the leader.
     fn transfer_leader(
         &self,
         actor: Principal,
@@ -114,7 +124,7 @@ pub trait Service: Send + Sync + 'static {
         to: NodeName,
     ) -> BoxFuture<'_, Result<Reply, WriteError>>;
 
-    /// One membership change, from its opening to its end.
+    /// Promotes, demotes or removes a member, and waits for the change to complete.
     fn change_member(
         &self,
         actor: Principal,
@@ -123,12 +133,14 @@ pub trait Service: Send + Sync + 'static {
         act: MembershipAct,
     ) -> BoxFuture<'_, Result<Reply, WriteError>>;
 
-    /// The newest snapshot for which this member saw the fence go up, and the state of then.
+    /// Returns the latest state snapshot whose write fence this member applied, with the state as
+    /// of that entry.
     fn fenced(&self) -> Option<Fenced> {
         None
     }
 
-    /// Begins to replace the cluster's CA by a new one, or by this certificate and key. The rest follows by itself.
+    /// Starts a CA rotation, which then continues automatically. `given` is the new CA's
+    /// certificate and key in PEM. If it is `None`, the leader generates a CA.
     fn replace_ca(
         &self,
         actor: Principal,
@@ -136,15 +148,18 @@ pub trait Service: Send + Sync + 'static {
         given: Option<(String, String)>,
     ) -> BoxFuture<'_, Result<Reply, WriteError>>;
 
-    /// A person says where another member is reached now, for this member alone; the rest follows once they talk.
+    /// Sets the address at which this member contacts another, for `cluster moved`. The change is
+    /// local. The cluster state is updated once the members can communicate again.
     fn member_is_at(&self, node: &NodeName, peer: &str) -> Result<(), Refusal>;
 
     fn readiness(&self) -> Readiness;
 
-    /// This host's own wall clock.
+    /// Returns this host's wall clock in Unix milliseconds.
     fn wall_ms(&self) -> u64;
 }
 
+/// A command to propose, with the caller and reason for the journal and an optional idempotency
+/// key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Call {
     pub actor: Principal,
@@ -153,10 +168,10 @@ pub struct Call {
     pub command: Command,
 }
 
-/// A snapshot, and the state of which it was taken.
+/// A state snapshot's ID, and the cluster state as of the entry that raised its write fence.
 pub type Fenced = (SnapshotId, Arc<State>);
 
-/// A journal record's place: log index, and number within the entry.
+/// The position of a journal record: its log index, and its ordinal within that entry.
 pub type Place = (u64, u32);
 
 /// Sort order of journal records
@@ -184,24 +199,27 @@ pub enum Consistency {
 /// Where the metadata of a release repository is read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Source {
+    /// Downloaded from the repository.
     Origin,
-    /// As it was kept there.
+    /// The copy in the cluster state.
     Log,
-    /// Likewise, also where the metadata has ended: only whose it is.
+    /// The copy in the cluster state, even if it has expired. This verifies only who signed it.
     Roots,
 }
 
-/// A state that can be looked at for as long as one likes.
+/// The result of a read: an immutable copy of the state, which the caller can hold indefinitely.
 #[derive(Debug, Clone)]
 pub struct Reading {
     pub state: Arc<State>,
-    /// Time since this member last heard of a leader; `None` after a linearizable read.
+    /// Time since this member last knew that the cluster could commit. `None` for a linearizable
+    /// read.
     pub stale_ms: Option<u64>,
 }
 
-/// Why a write gave no reply: refused, not written, or nobody knows.
+/// Why a write failed: it was rejected, it was not appended, or its outcome is unknown.
 pub type WriteError = member::WriteError<Refusal>;
 
+/// A membership change that an operator can request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum MembershipAct {
@@ -210,23 +228,25 @@ pub enum MembershipAct {
     Remove,
 }
 
-/// What executing a specification would meet now.
+/// The predicted effect of executing a plan specification now.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Preview {
-    /// Nodes in the order in which they would be taken, each list a wave.
+    /// The nodes in update order, grouped into waves.
     pub waves: Vec<Vec<PreviewNode>>,
-    /// The node to which leadership would go before the leader's own is taken.
+    /// The node that would take over leadership before the leader's own node is updated.
     pub handoff_to: Option<NodeName>,
-    /// Healthy databases that must stay while one is down.
+    /// The number of databases that must stay healthy while a node is down.
     pub min_available: usize,
-    /// About how long all of it takes.
+    /// The estimated duration of the whole plan.
     pub takes_ms: u64,
-    /// What a person should know of single nodes before.
+    /// Warnings for the operator to read before starting the plan.
     pub cautions: Vec<String>,
+    /// The safety checks that would block the first node.
     pub blocked: Vec<BlockedGate>,
-    /// What creation or execution would answer now.
+    /// The rejection that creating or executing the plan would return now.
     pub refused: Option<Refusal>,
-    /// What it rests on; an older leader does not say.
+    /// A digest of the state that the preview is based on. `None` if the leader runs an older
+    /// release.
     pub basis: Option<Digest>,
 }
 
@@ -252,22 +272,24 @@ pub struct PreviewNode {
     pub artifact_error: Option<String>,
 }
 
-/// A host as its leader heard it.
+/// A host's reachability and health, as seen by the leader or reported by the host itself.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostView {
     pub reachable: bool,
-    /// Age of the newest sample; `None` when this leader has none.
+    /// The age of the latest health sample, or `None` if there is none.
     pub age_ms: Option<u64>,
     pub sample: Option<Sample>,
-    /// How long every answer of its database has been unhealthy.
+    /// How long the database has been continuously unhealthy.
     #[serde(default)]
     pub unhealthy_for_ms: Option<u64>,
-    /// How long this leader has heard nothing of it.
+    /// Time since the leader last received a sample from the host.
     #[serde(default)]
     pub silent_for_ms: Option<u64>,
-    /// The leader's own look at the database of a silent host.
+    /// Whether the database passed the leader's own probe, which runs while the host is
+    /// unreachable.
     pub probed: Option<bool>,
-    /// The cluster versions that its daemon supports; `None`: it was not heard, or does not say.
+    /// The cluster versions that the daemon supports. `None` if it is unreachable or does not
+    /// report them.
     #[serde(default)]
     pub supports: Option<version::Supported>,
 }
@@ -291,7 +313,7 @@ impl From<Host> for HostView {
     }
 }
 
-/// What consensus says now, as this member sees it.
+/// One member's view of the Raft group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Consensus {
     pub leader: Option<MemberId>,
@@ -300,37 +322,38 @@ pub struct Consensus {
     pub role: String,
     pub voters: Vec<MemberId>,
     pub learners: Vec<MemberId>,
-    /// Only a leader knows it.
+    /// Time since a majority last acknowledged the leader. Known only on the leader.
     pub quorum_ack_age_ms: Option<u64>,
     pub applied: u64,
+    /// Whether a membership change is in progress.
     pub changing: bool,
-    /// Why a member that this one has lost gave no answer.
+    /// The error from contacting a member that has become unreachable.
     pub lost: Option<String>,
-    /// This member's store is an older copy of itself.
+    /// Whether this member's store was restored from an older copy, which excludes it from Raft.
     pub outdated: bool,
 }
 
-/// Who this member is.
+/// Identifies this member and its cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
     pub cluster: String,
     pub node: NodeName,
     pub member: MemberId,
-    /// SHA-256 of the certificate of the cluster's CA; join tokens carry it.
+    /// The SHA-256 digest of the cluster's CA certificate. Join tokens include it.
     pub ca_fingerprint: Digest,
-    /// Where a joiner reaches this member: `host:port`.
+    /// The `host:port` at which a joining host reaches this member.
     pub peer: String,
-    /// True while a listener beyond loopback speaks plaintext.
+    /// Whether the API listens on a non-loopback address without TLS.
     pub insecure_plaintext: bool,
 }
 
-/// The probe listener's whole knowledge.
+/// The inputs to the liveness and readiness probes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Readiness {
-    /// The database of this host may be sent requests.
+    /// Whether this host's database may receive traffic.
     pub database_ready: bool,
-    /// This daemon serves: its store is open and its member has not stopped.
+    /// Whether the store is open and the Raft member is running.
     pub alive: bool,
-    /// This member follows or leads, and has applied what it knows to be committed.
+    /// Whether the Raft member is running and knows a leader.
     pub member_ready: bool,
 }

@@ -1,5 +1,8 @@
-//! This member's part in each snapshot: its database's backup where that is asked for, and the digest that it found of the
-//! records when the fence went up.
+//! The background tasks by which each member takes part in a state snapshot.
+//!
+//! A state snapshot is a digest of the operator-managed state at one log entry, signed by a
+//! majority. That entry raises a write fence, which blocks changes to this state. Each member signs
+//! the digest that it computed there, and backs up its database if the snapshot requires it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,9 +16,10 @@ use crate::agent::adapter::Adapter;
 use crate::machine::commands::{ApproveSnapshot, Command, NoteBackup};
 use crate::machine::state::State;
 
-/// Between two tries, while nobody leads or the leader is frozen.
+/// The delay between attempts while there is no leader, or the leader does not respond.
 const AGAIN: Duration = Duration::from_millis(100);
 
+/// Signs and submits this member's state digest for each snapshot, until `stop` changes.
 pub async fn approve(service: Arc<MemberService>, mut stop: watch::Receiver<bool>) {
     let (replica, node) = (service.replica(), service.identity().node);
     let mut found = replica.published().watch_found();
@@ -43,7 +47,8 @@ pub async fn approve(service: Arc<MemberService>, mut stop: watch::Receiver<bool
     }
 }
 
-/// A daemon that ends in the middle has its database make another one.
+/// Backs up the local database for each snapshot that requires it, and reports the result. If the
+/// daemon stops partway, it starts another backup after it restarts.
 pub async fn back_up(
     service: Arc<MemberService>,
     adapter: Arc<Adapter>,
@@ -85,6 +90,7 @@ pub async fn back_up(
     }
 }
 
+/// Retries `command` until it is applied, rejected or no longer needed.
 async fn tell(
     service: &MemberService,
     command: Command,

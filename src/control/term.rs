@@ -1,5 +1,9 @@
-//! The leader's own clockwork: the entry that opens its term, and the ticks by which `run` moves and an
-//! outage is noticed. What follows from either is decided when they are applied.
+//! The entries that a leader proposes to keep time: `OpenTerm` at the start of its term, and a
+//! periodic `Tick`.
+//!
+//! Ticks advance run time, the replicated monotonic clock that deadlines use. Both entries report
+//! how long the cluster was unable to commit, from which the state machine detects a quorum loss.
+//! See `docs/internals/quorum-loss.md`.
 
 use std::time::Duration;
 
@@ -15,18 +19,19 @@ use crate::machine::commands::{Command, OpenTerm, Tick};
 use crate::machine::state::Term;
 use crate::migration::checkpoint;
 
-/// A proposal of the leader's own is given up after this and decided anew.
+/// After this long, the leader abandons one of its own proposals and decides again.
 pub const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(2);
-/// A tick waits for its commit as long as its leader leads: how long it took is what the next one tells.
+/// Effectively unlimited. A tick waits for its commit as long as this member is the leader, and the
+/// next tick reports how long that took.
 const TICK_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
-/// A cluster in which nothing happens still has to know what time it is: holds and tokens end, and hours begin in which
-/// releases are rolled.
+/// The tick interval of an idle cluster. Wall time must still advance, so that holds and tokens
+/// expire and maintenance windows open.
 const CLOCK_AGE_MAX: Duration = Duration::from_secs(60);
-/// How soon a tick that was certainly not appended is tried again.
+/// The delay before retrying a tick that was certainly not appended.
 const TICK_AGAIN: Duration = Duration::from_millis(100);
 
-/// Proposes the opening of a term that this member leads and that is not opened; does nothing else.
-/// True when the term is open as far as this member has applied.
+/// Proposes `OpenTerm` if this member is the leader and its term is not open yet. Returns whether
+/// the term is open. After a migration, it proposes the checkpoint first.
 pub async fn open(replica: &Replica) -> bool {
     let consensus = replica.member().progress();
     if consensus.role != Role::Leader {
@@ -54,7 +59,7 @@ pub async fn open(replica: &Replica) -> bool {
             tracing::info!(term = consensus.term, idle_ms = idle, "became the leader");
             true
         }
-        // Refused: an earlier try was committed after all.
+        // A rejection means that an earlier attempt was committed after all.
         Err(error) => {
             tracing::debug!(%error, term = consensus.term, "failed to commit the first entry of the term");
             false
@@ -62,16 +67,17 @@ pub async fn open(replica: &Replica) -> bool {
     }
 }
 
+/// Whether a leader has to propose `OpenTerm`.
 #[derive(Debug, PartialEq, Eq)]
 enum Opening {
-    /// The term's own first entry is not applied here, so neither is all that came before it: the times that this
-    /// leader would put into the log would be reckoned from an older entry.
+    /// Raft's first entry of the term is not applied yet, so earlier entries may be pending too.
+    /// The leader would compute its timestamps from an outdated entry.
     TooEarly,
     Due,
     Done,
 }
 
-/// What a leader of term `led` that applied as far as `applied` has to do about its opening.
+/// Compares the term in the applied state with the term that this member leads.
 const fn opening(applied: &Term, led: u64) -> Opening {
     if applied.number != led {
         Opening::TooEarly
@@ -82,7 +88,8 @@ const fn opening(applied: &Term, led: u64) -> Opening {
     }
 }
 
-/// Commits a tick each second while something waits for `run`, else one a minute; one in flight, until `stop` changes.
+/// Commits a tick every second while a deadline is pending, and otherwise every minute, until
+/// `stop` changes. At most one tick is in flight.
 pub async fn tick(replica: Replica, mut stop: watch::Receiver<bool>) {
     let mut previous = Took::default();
     let mut due_ms = boot_ms(&replica);
@@ -101,18 +108,20 @@ pub async fn tick(replica: Replica, mut stop: watch::Receiver<bool>) {
     }
 }
 
-/// How long a leader's last tick took to be committed, and in which term. A tick of another term is not
-/// this leader's to tell of: the term's opening says what happened before it.
+/// How long the previous tick took to commit, and in which term. A tick from another term is not
+/// reported, because `OpenTerm` covers the time before the current term.
 #[derive(Debug, Clone, Copy, Default)]
 struct Took {
     term: u64,
     ms: u64,
 }
 
-/// A tick is reckoned from when it was due. It may be late because consensus refuses entries while the
-/// leader knows that its quorum is away, or because this host was frozen together with the others and
-/// nobody could be elected meanwhile: either way nothing was committed, and it is the same outage. What is
-/// late already is told by the tick itself, and how long its commit took by the next.
+/// Commits one tick if one is needed, and returns the latency for the next tick to report.
+///
+/// Latency is measured from when the tick was due. A tick can start late because Raft rejects
+/// proposals while the leader has no quorum, or because all hosts were frozen and no other leader
+/// could be elected. Either way nothing was committed, so the delay is part of the same outage. The
+/// tick reports its own lateness, and the next tick reports the time until the commit.
 async fn one_tick(replica: &Replica, previous: Took, due_ms: u64) -> Took {
     let Some(term) = replica.opened_term() else {
         return Took::default();
@@ -153,8 +162,9 @@ async fn one_tick(replica: &Replica, previous: Took, due_ms: u64) -> Took {
     }
 }
 
-/// What the next tick has to tell of one that was committed `total_ms` after it was due: nothing when the
-/// tick itself told nearly all of it, or one outage would be judged twice.
+/// Returns the latency that the next tick must report for one that committed `total_ms` after it
+/// was due. It is zero if that tick already reported nearly all of it, so that one outage is not
+/// counted twice.
 const fn untold(total_ms: u64, told_ms: u64) -> u64 {
     if told_ms > 0 && total_ms.saturating_sub(told_ms) <= TICK_INTERVAL.0 {
         0

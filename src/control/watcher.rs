@@ -1,4 +1,5 @@
-//! Waking whoever follows what is applied: clients that wait for a plan, and streams of its journal.
+//! Rate-limited notification of applied log entries, for clients that wait for a plan or stream the
+//! journal.
 
 use std::time::Duration;
 
@@ -6,10 +7,12 @@ use tokio::sync::watch;
 use tokio::sync::watch::error::RecvError;
 use tokio::time::{Instant, sleep_until};
 
-/// A hundred watchers that every entry woke would cost more than the entries do, and a person sees no difference.
+/// The minimum time between wakeups. Waking a hundred watchers for every entry would cost more than
+/// applying the entries, and a user does not notice this delay.
 const REST: Duration = Duration::from_millis(100);
 
-/// Wakes at the first entry after a pause, and then so often at most.
+/// Wakes immediately for the first entry after an idle period, and then at most once per
+/// `MIN_INTERVAL`.
 #[derive(Debug)]
 pub struct Watcher {
     applied: watch::Receiver<u64>,
@@ -24,7 +27,8 @@ impl Watcher {
         }
     }
 
-    /// Waits for an entry that was applied after the last such wait ended. An error: this member stops.
+    /// Waits until an entry has been applied since the previous call returned. Fails if the member
+    /// is shutting down.
     pub async fn changed(&mut self) -> Result<(), RecvError> {
         if let Some(until) = self.rests_until {
             sleep_until(until).await;
@@ -50,9 +54,9 @@ mod tests {
             applied.send_replace(index);
         }
         watcher.changed().await.unwrap();
-        // The rest began a moment before this test looked at the clock.
+        // The interval started slightly before the test read the clock.
         assert!(woken.elapsed() >= REST / 2, "{:?}", woken.elapsed());
         let again = tokio::time::timeout(REST * 2, watcher.changed()).await;
-        assert!(again.is_err(), "nothing came after the burst");
+        assert!(again.is_err(), "no entry was applied after the burst");
     }
 }

@@ -1,5 +1,8 @@
-//! `adopt`: finds the database that runs here, and writes a configuration under which it goes on as it is. Nothing is
-//! started, stopped or changed but that one file, and a second one for what is secret.
+//! Implements `adopt`, which finds the database that is running on this host and generates a
+//! configuration that matches it.
+//!
+//! It does not start or stop anything. It writes only the configuration file and, if needed, an
+//! environment file for variables that may be secret.
 
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _, UdpSocket};
 use std::path::{Path, PathBuf};
@@ -12,37 +15,40 @@ use crate::agent::process::launch::Launch;
 use crate::agent::process::proc;
 use crate::config::database::argument;
 
-/// As the database is called, and where it listens unless told otherwise.
+/// The name of the database's binary, and its default port.
 const PROGRAM: &str = "aegis-server";
 const PORT: u16 = 9090;
 
+/// The arguments of `adopt`.
 pub struct Wanted {
     pub port: Option<u16>,
     pub name: Option<String>,
     pub config: PathBuf,
 }
 
+/// The generated configuration, before it is written.
 pub struct Adopted {
-    /// One line each, for people.
+    /// A description of what was detected, as lines to show the user.
     pub found: Vec<String>,
     pub config: String,
-    /// The file of variables, where there are some that a start must repeat.
+    /// The path and contents of the environment file, if the database needs variables to restart.
     pub environment: Option<(PathBuf, String)>,
 }
 
+/// A running database process, as detected through `/proc`.
 struct Database {
     pid: u32,
     program: PathBuf,
     port: u16,
-    /// The one address at which it listens; `None`: at all of them, or at loopback.
+    /// The address that it listens on. `None` if it listens on all addresses or on loopback.
     host: Option<String>,
-    /// Other hosts reach it.
+    /// Whether other hosts can reach it.
     is_open: bool,
     launch: Launch,
     keeper: Keeper,
 }
 
-/// Blocking.
+/// Detects the database and generates its configuration. Blocking.
 pub fn adopt(wanted: &Wanted) -> Result<Adopted, String> {
     let database = find(wanted.port)?;
     let said = |names: &[&str]| argument(&database.launch.arguments, names);
@@ -60,13 +66,13 @@ pub fn adopt(wanted: &Wanted) -> Result<Adopted, String> {
     let (mut listen, mut told) = (Table::new(), Table::new());
     let host = database.host.as_deref().unwrap_or("127.0.0.1");
     put(&mut told, "address", url(host));
-    // On a host that others reach, they must be told an address that leads here.
+    // If other hosts can reach the database, they also need a reachable address for this daemon.
     let same = database.host.as_ref().and_then(|host| host.parse().ok());
     if let Some(ip) = same
         .or_else(|| own_address(&database.launch))
         .filter(|_| database.is_open)
     {
-        // A balancer asks the other two.
+        // The load balancer uses `probes` and `agent_check`.
         for (key, port) in [("members", 7461), ("probes", 7462), ("agent_check", 7463)] {
             put(&mut listen, key, SocketAddr::new(ip, port));
         }
@@ -82,7 +88,7 @@ pub fn adopt(wanted: &Wanted) -> Result<Adopted, String> {
     }
     put(&mut told, "install_path", database.program.display());
     let data_dir = said(&["--data-dir", "-d"]).map(PathBuf::from);
-    // Where our own supervisor starts it, the arguments are in the file.
+    // With the built-in supervisor, the data directory is already in the configured arguments.
     let has_other = matches!(database.keeper, Keeper::Systemd { .. } | Keeper::Pm2 { .. });
     if let Some(data_dir) = data_dir.filter(|_| has_other) {
         put(
@@ -105,7 +111,9 @@ pub fn adopt(wanted: &Wanted) -> Result<Adopted, String> {
     })
 }
 
-/// Who keeps it; and where that will be our own supervisor, all that a start must repeat.
+/// Adds the process manager's settings to the `[database]` table. For the built-in supervisor,
+/// these include everything needed to start the database the same way. Returns the environment
+/// file, if one is needed.
 fn keeping(
     told: &mut Table,
     database: &Database,
@@ -156,7 +164,8 @@ fn keeping(
 }
 
 impl Adopted {
-    /// For this program's user alone: arguments may hold secrets, too. Blocking.
+    /// Writes the files, readable only by their owner because the arguments can also contain
+    /// secrets. Blocking.
     pub fn write(&self, config: &Path) -> Result<(), files::Error> {
         let directory = files::parent(config);
         std::fs::create_dir_all(directory).map_err(at("create the directory", directory))?;
@@ -244,7 +253,7 @@ fn find(port: Option<u16>) -> Result<Database, String> {
     })
 }
 
-/// The value of the first of these flags, in either way of writing it.
+/// Whether the database was started with `flag`.
 fn has(launch: &Launch, flag: &str) -> bool {
     launch.arguments.iter().any(|word| word == flag)
 }
@@ -258,7 +267,7 @@ fn host_name() -> Option<String> {
     Some(name.trim().split('.').next()?.to_owned())
 }
 
-/// Names of nodes have lower-case letters, digits and dashes.
+/// Converts `text` to a valid node name, which consists of lowercase letters, digits and hyphens.
 fn node_name(text: &str) -> String {
     let text = text.to_ascii_lowercase();
     let plain = text.chars().map(|char| match char {
@@ -281,11 +290,12 @@ fn user_name(user: u32) -> Option<String> {
     Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
-/// The address from which this host speaks to the database's peers, or else to the world; no packet is sent. Hosts of
-/// databases often have no way into the world.
+/// Returns the local address that routes to the database's peers, or else to the internet. Peers
+/// come first, because database hosts often have no default route. Connecting a UDP socket sends no
+/// packet.
 fn own_address(launch: &Launch) -> Option<IpAddr> {
     let peers = argument(&launch.arguments, &["--peers"]).unwrap_or_default();
-    // The last is of TEST-NET-1, which is nobody's.
+    // The fallback is in TEST-NET-1, which is reserved and never assigned to a host.
     let mut others = peers.split(',').chain(["192.0.2.1:9"]);
     others.find_map(|other| {
         let other = other.trim().to_socket_addrs().ok()?.next()?;

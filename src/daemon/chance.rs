@@ -1,6 +1,6 @@
-//! Random bytes for secrets and names, drawn from the system in one place.
+//! The daemon's single source of randomness for secrets and IDs.
 
-/// 256 bits.
+/// Returns 256 cryptographically secure random bits.
 #[expect(
     clippy::disallowed_methods,
     reason = "secrets must not be repeatable from a seed"

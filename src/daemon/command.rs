@@ -1,5 +1,8 @@
-//! The verbs that work on this host's own files and processes: `serve`, `run-database`, `adopt`, `doctor`, `cluster
-//! init`, `cluster join`. What they print, and with which status they end.
+//! The entry point for all subcommands. Those that work on this host's files and processes are
+//! handled here, including their output and exit status.
+//!
+//! They are `serve`, `run-database`, `data-helper`, `adopt`, `doctor`, `cluster init`, `cluster
+//! join`, `cluster recover` and `node leave`. Subcommands that call the API are passed to `cli`.
 
 mod compat;
 
@@ -30,7 +33,7 @@ use crate::config::{self, Config, DEFAULT_PATH, LogFormat};
 
 pub use compat::{init, run_database};
 
-/// Carries out any verb.
+/// Runs the parsed command line and returns its exit status.
 pub async fn run(cli: Cli) -> Exit {
     let Cli { globals, verb, .. } = cli;
     match verb {
@@ -71,7 +74,7 @@ pub async fn run(cli: Cli) -> Exit {
     }
 }
 
-/// Writes the configuration for the database that runs here.
+/// Runs `adopt`, which writes a configuration for the database that is running on this host.
 fn adopt(wanted: Wanted) -> Exit {
     let path = wanted.config.clone();
     let adopted = match adopt::adopt(&wanted) {
@@ -100,7 +103,8 @@ fn adopt(wanted: Wanted) -> Exit {
     Exit::Reached
 }
 
-/// How this host's daemon is started, as the package sets it up or by hand.
+/// Returns the command to suggest for starting the daemon: `systemctl` for a packaged installation,
+/// and otherwise `serve`.
 fn starts(config: &Path, systemctl_verb: &str) -> String {
     let is_unit = Path::new("/run/systemd/system").is_dir()
         && Path::new("/usr/lib/systemd/system/aegis-updates.service").exists();
@@ -110,7 +114,8 @@ fn starts(config: &Path, systemctl_verb: &str) -> String {
     }
 }
 
-/// What else is to be typed where the configuration lies elsewhere.
+/// Returns the `--config` argument for a suggested command, or an empty string for the default
+/// path.
 fn flag(config: &Path) -> String {
     match config == Path::new(DEFAULT_PATH) {
         true => String::new(),
@@ -118,7 +123,7 @@ fn flag(config: &Path) -> String {
     }
 }
 
-/// Nothing of it can be taken back, and who asks for it in vain learns what it would do.
+/// Runs `node leave`. It cannot be undone, so without `--yes` it only explains what it would do.
 async fn leave(path: &Path, globals: &Globals) -> Exit {
     let Ok(config) = read(path) else {
         return Exit::Configuration;
@@ -167,7 +172,7 @@ async fn doctor(path: &Path) -> Exit {
     exit
 }
 
-/// Runs the daemon until a signal.
+/// Runs the daemon until it receives SIGTERM or SIGINT.
 pub async fn serve(args: ServeArgs) -> Exit {
     let ServeArgs {
         config: path,
@@ -210,7 +215,10 @@ pub async fn serve(args: ServeArgs) -> Exit {
     }
 }
 
-/// Typed on three hosts it would make three clusters, of which each takes its database down without asking the others.
+/// Creates a single-host cluster for `serve --dev`.
+///
+/// The member address must be a loopback address. Otherwise, running `--dev` on three hosts would
+/// create three clusters, each of which restarts its database without regard for the others.
 fn form_alone(config: &Config) -> Result<(), Exit> {
     if !config.listen.members.ip().is_loopback() {
         let why = "--dev runs a single-host cluster, so listen.members must be a loopback address; to \
@@ -232,8 +240,8 @@ fn form_alone(config: &Config) -> Result<(), Exit> {
     }
 }
 
-/// The supervisor of this host's database. `detach`: it becomes nobody's child, so that whoever ends the daemon with all
-/// below it does not find it.
+/// Runs the built-in supervisor. With `detach`, starts it as a child process and exits. The
+/// orphaned supervisor then survives if the daemon's process tree is killed.
 async fn run_supervisor(path: &Path, detach: bool, foreground: bool) -> Exit {
     if detach {
         let program = std::env::current_exe().map(std::process::Command::new);
@@ -248,7 +256,7 @@ async fn run_supervisor(path: &Path, detach: bool, foreground: bool) -> Exit {
     }
     let own = path.to_owned();
     let read: supervisor::Read = Arc::new(move || {
-        // The lines below the first quote the file, with whatever secret stands there.
+        // The lines after the first quote the file, which can contain secrets.
         let first = |error: String| error.lines().next().unwrap_or_default().to_owned();
         let config = load(&own, std::env::vars()).map_err(|error| first(error.to_string()))?;
         let settings = host::supervisor_settings(&config);
@@ -277,7 +285,7 @@ fn own_authority((certificate, key): (PathBuf, PathBuf)) -> Result<Authority, St
     given.map_err(|error| error.to_string())
 }
 
-/// Has the cluster go on from this host alone.
+/// Runs `cluster recover`, which makes this host the cluster's only voter.
 fn recover(path: &Path, globals: &Globals) -> Exit {
     let Some(config) = read_sound(path) else {
         return Exit::Configuration;
@@ -330,7 +338,8 @@ fn recover(path: &Path, globals: &Globals) -> Exit {
     Exit::Reached
 }
 
-/// Forms a cluster on this host; the daemon begins it when it starts.
+/// Runs `cluster init`, which writes a new cluster's identity to disk. The daemon creates the
+/// cluster when it starts.
 fn init_with_ca(path: &Path, given: Option<Authority>, globals: &Globals) -> Exit {
     let Some(config) = read_sound(path) else {
         return Exit::Configuration;
@@ -364,7 +373,7 @@ fn init_with_ca(path: &Path, given: Option<Authority>, globals: &Globals) -> Exi
     }
 }
 
-/// Makes this host a member; its daemon takes part when it starts.
+/// Runs `cluster join`. The host starts to take part in Raft when its daemon starts.
 pub async fn join(path: &Path, token_file: &Path, globals: &Globals) -> Exit {
     let Some(config) = read_sound(path) else {
         return Exit::Configuration;
@@ -453,8 +462,9 @@ fn ticket(path: &Path) -> Result<JoinTicket, Exit> {
     })
 }
 
-/// openraft warns of each request that has no answer, twenty times a second while a member is away; the network room
-/// says that once. Its errors stay, and a filter that names it counts.
+/// Suppresses openraft's warnings. It logs one for every failed request, twenty per second while a
+/// member is down, and the network module already reports that once. Its errors are still logged,
+/// and `log.filter` can override this.
 const QUIET: &str = "openraft=error";
 
 fn log(config: &Config) -> Result<(), String> {

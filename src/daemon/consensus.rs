@@ -1,20 +1,24 @@
-//! The thread on which consensus runs. Its heartbeats and votes are due within milliseconds, and must wait neither
-//! behind requests, plans and looks at the database, nor behind other processes of a busy host.
+//! A dedicated high-priority thread for Raft.
+//!
+//! Heartbeats and votes must be handled within milliseconds. They must not wait behind API
+//! requests, plans or database probes, or behind other processes on a busy host.
 
 use std::io;
 
 use rustix::process::setpriority_process;
 use tokio::runtime::{Builder, Runtime};
 
-/// Well before a database that takes all it can get, and after what the kernel and its operator need at once.
+/// The thread's nice value: well ahead of a busy database, but behind urgent kernel and operator
+/// tasks.
 const PRIORITY: i32 = -10;
 
-/// Ends its thread when it is dropped.
+/// The Tokio runtime on which Raft runs. Dropping it stops its thread.
 pub struct Consensus(Option<Runtime>);
 
 impl Consensus {
     pub fn start() -> io::Result<Self> {
-        // One thread: what it does takes microseconds, and waking a second costs more than it would do.
+        // One thread is enough. Its tasks take microseconds, less than it costs to wake a second
+        // thread.
         let runtime = Builder::new_multi_thread()
             .worker_threads(1)
             .thread_name("consensus")
@@ -24,7 +28,7 @@ impl Consensus {
         Ok(Self(Some(runtime)))
     }
 
-    /// Runs `work` there; all that it starts stays there too.
+    /// Runs `work` on the Raft thread. Tasks that it spawns run there too.
     pub async fn run<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
@@ -37,16 +41,17 @@ impl Consensus {
 
 impl Drop for Consensus {
     fn drop(&mut self) {
-        // To wait here would hold up the thread that drops it; the member was shut down before.
+        // Waiting would block the current thread, and the member has already been shut down.
         if let Some(runtime) = self.0.take() {
             runtime.shutdown_background();
         }
     }
 }
 
-/// Where the host does not allow it (it takes `CAP_SYS_NICE`, or `LimitNICE=` of systemd), all threads are equal.
+/// Raises the calling thread's priority. This needs `CAP_SYS_NICE` or systemd's `LimitNICE=`.
+/// Without either, the thread keeps the default priority.
 fn come_first() {
-    // For the calling thread alone: on Linux each has a priority of its own.
+    // On Linux this affects only the calling thread, not the whole process.
     if let Err(error) = setpriority_process(None, PRIORITY) {
         tracing::debug!(%error, "failed to raise the priority of the Raft thread");
     }

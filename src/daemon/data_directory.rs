@@ -1,4 +1,4 @@
-//! Where a daemon's things lie in its data directory, and making those directories.
+//! The layout of the daemon's data directory.
 
 use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
@@ -7,18 +7,19 @@ use std::path::PathBuf;
 use crate::agent::files::{self, at};
 use crate::config::Config;
 
+/// The paths of `node.data_dir` and its subdirectories.
 #[derive(Debug, Clone)]
 pub struct DataDirectory {
     pub data_dir: PathBuf,
     pub raft: PathBuf,
-    /// How far this host got with its work.
+    /// The ledger, which is the host agent's durable record of its progress.
     pub ledger: PathBuf,
     pub artifacts: PathBuf,
     pub backups: PathBuf,
     pub tls: PathBuf,
-    /// The root of trust by which this host judges releases.
+    /// The root of trust against which this host verifies releases.
     pub trust: PathBuf,
-    /// The supervisor's: its socket, its records, its list of binaries.
+    /// The built-in supervisor's socket, state and list of binaries.
     pub supervisor: PathBuf,
 }
 
@@ -37,7 +38,7 @@ impl DataDirectory {
         }
     }
 
-    /// Held by the daemon that runs here, and by the processes that it started.
+    /// Returns the path of the lock that the running daemon and its child processes hold.
     pub fn executor_lock(&self) -> PathBuf {
         self.ledger.join("executor.lock")
     }
@@ -47,7 +48,7 @@ impl DataDirectory {
         self.data_dir.join("data-checks")
     }
 
-    /// Makes what is missing, for this user alone.
+    /// Creates any missing directories, accessible only to the daemon's user.
     pub fn create(&self) -> Result<(), files::Error> {
         let Self {
             data_dir,

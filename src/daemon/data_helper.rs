@@ -1,4 +1,8 @@
-//! Wires up the data checks, and runs their helper process.
+//! Builds the data checks from the configuration, and implements the `data-helper` subcommand,
+//! which runs their jobs in a separate process.
+//!
+//! The checks themselves, which guard the database's data during an update, are in
+//! `agent::protection`.
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -60,7 +64,7 @@ pub fn protector(
     }
 }
 
-/// `aegis-updates data-helper`.
+/// Runs `aegis-updates data-helper`, which executes the job in the file at `job_path`.
 pub async fn run(config_path: &Path, job_path: &Path, isolated: bool) -> Result<(), String> {
     // The lines after the first quote the file, which can hold secrets.
     let first_line = |error: String| error.lines().next().unwrap_or_default().to_owned();

@@ -1,4 +1,7 @@
-//! `doctor`: looks at all that may be wrong on this host, starts and changes nothing, and says what to type.
+//! Implements `doctor`, which checks this host for problems and suggests a fix for each. It does
+//! not start or change anything.
+//!
+//! Each check returns `Some` with a message if it finds a problem.
 
 use std::net::{SocketAddr, TcpListener};
 use std::os::unix::fs::MetadataExt as _;
@@ -24,18 +27,19 @@ use crate::config::database::Manager;
 use crate::config::{Config, DEFAULT_PATH};
 use crate::control::service::Consistency;
 
-/// Of the disk that holds log, artifacts and backups.
+/// The minimum free space for the Raft log, releases and backups.
 const ROOM_LEAST: u64 = 1 << 30;
 
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What was looked at, and what is wrong with it and helps.
+/// The result of one check. `problem` describes the failure and its fix, and is `None` if the check
+/// passed.
 pub struct Finding {
     pub about: String,
     pub wrong: Option<String>,
 }
 
-/// Blocking.
+/// Runs every check. Some of them block.
 pub async fn examine(config: &Config, path: &Path) -> Vec<Finding> {
     let mut findings = Vec::new();
     let mut about = |about: &str, wrong: Option<String>| {
@@ -97,7 +101,8 @@ pub async fn examine(config: &Config, path: &Path) -> Vec<Finding> {
     findings
 }
 
-/// Says what is wrong on this host, each time that it is called. Blocking.
+/// Returns a function that runs the host checks for a plan preview and lists the problems. That
+/// function blocks.
 pub fn for_previews(config: Config, path: PathBuf) -> impl Fn() -> Vec<String> {
     move || {
         let mut all = Vec::new();
@@ -108,7 +113,8 @@ pub fn for_previews(config: Config, path: PathBuf) -> impl Fn() -> Vec<String> {
     }
 }
 
-/// What may go wrong under a running daemon without its samples telling.
+/// Runs the checks for problems that can arise while the daemon is running and that health samples
+/// do not show.
 fn of_host(config: &Config, path: &Path, mut about: impl FnMut(&str, Option<String>)) {
     about("configuration permissions", writable(path));
     about(&who_reaches(config), unreached(config));
@@ -132,7 +138,8 @@ fn unlinked(installed: &Install) -> Option<String> {
     root.err().map(|error| error.to_string())
 }
 
-/// The file names programs that run with the daemon's rights.
+/// Checks that other users cannot modify the configuration, which specifies commands that run with
+/// the daemon's privileges.
 fn writable(path: &Path) -> Option<String> {
     let file = std::fs::metadata(path).ok()?;
     let (owner, mode) = (file.uid(), file.mode());
@@ -143,7 +150,8 @@ fn writable(path: &Path) -> Option<String> {
     })
 }
 
-/// Asks as the daemon does. Our own supervisor is the daemon's to start.
+/// Queries an external process manager the same way as the daemon. The built-in supervisor is
+/// skipped, because the daemon starts it.
 async fn silent_manager(config: &Config, path: &Path) -> Option<String> {
     config.database.manager.filter(|it| *it != Manager::Own)?;
     let manager = match host::process(config, path) {
@@ -172,7 +180,7 @@ async fn silent_manager(config: &Config, path: &Path) -> Option<String> {
     }
 }
 
-/// Asks this host's daemon; where none runs nothing is said.
+/// Asks the local daemon whether it is in contact with a majority. Passes if no daemon is running.
 async fn leaderless(config: &Config) -> Option<String> {
     let client = Client::new(Settings {
         endpoints: vec![Endpoint::ControlSocket(config.node.control_socket.clone())],
@@ -194,7 +202,7 @@ async fn leaderless(config: &Config) -> Option<String> {
     })
 }
 
-/// Where the others reach the database, they must reach its daemon.
+/// Returns the label of the member address check.
 fn who_reaches(config: &Config) -> String {
     let members = config.listen.members_address();
     match host_is_local(&members) {
@@ -203,6 +211,7 @@ fn who_reaches(config: &Config) -> String {
     }
 }
 
+/// Checks that other hosts can reach the daemon if they can reach the database.
 fn unreached(config: &Config) -> Option<String> {
     let members = config.listen.members_address();
     let is_apart = !host_is_local(&config.database.address);
@@ -219,7 +228,7 @@ fn taken(address: SocketAddr, config: &Path) -> Option<String> {
     let serves = words.get(1).is_some_and(|verb| verb == "serve");
     let with = words.iter().skip_while(|word| *word != "--config").nth(1);
     let with = with.map_or(Path::new(DEFAULT_PATH), Path::new);
-    // The daemon of this configuration runs already.
+    // The port is held by the daemon for this configuration.
     if serves && (with == config || with.file_name() == config.file_name()) {
         return None;
     }
@@ -244,7 +253,7 @@ fn no_room(directory: &Path) -> Option<String> {
     (free < ROOM_LEAST).then(|| format!("only {} MiB free. At least 1 GiB is needed", free >> 20))
 }
 
-/// Where nobody can say, nothing is said.
+/// Checks that the clock is synchronized. Passes if `timedatectl` is unavailable.
 fn unsynchronised() -> Option<String> {
     let mut command = std::process::Command::new("timedatectl");
     let said = command

@@ -1,4 +1,4 @@
-//! Why a daemon does not start, or does not go on, and with which status its process ends.
+//! The errors that stop the daemon or keep it from starting, and their exit codes.
 
 use std::fmt;
 use std::io;
@@ -11,16 +11,16 @@ use aegis_updates_raft::store::OpenError;
 use super::{form, host, identity};
 use crate::agent::{files, json_file, ledger_file, lock, marker, process};
 
-/// What is stored cannot be used: starting again at once would meet the same.
+/// The stored data is unusable, so an immediate restart would fail the same way.
 pub const EXIT_STORAGE: u8 = 70;
-/// The configuration, or what it names on this host, must be changed by a person.
+/// An operator must fix the configuration, or something on this host that it refers to.
 pub const EXIT_CONFIGURATION: u8 = 78;
-/// Anything else may be better on the next start.
+/// Any other failure. A restart may succeed.
 const EXIT_FAILED: u8 = 1;
 
 #[derive(Debug)]
 pub enum Error {
-    /// Neither formed nor joined.
+    /// This host has neither created nor joined a cluster.
     NoCluster,
     Form(form::Error),
     Identity(identity::Error),
@@ -37,7 +37,7 @@ pub enum Error {
         source: io::Error,
     },
     Store(OpenError),
-    /// No thread for consensus.
+    /// The Raft thread could not be started, or has stopped.
     Consensus(io::Error),
     Start(StartError),
     Clock(io::Error),
@@ -51,7 +51,7 @@ pub enum Error {
 impl Error {
     pub fn exit_code(&self) -> u8 {
         match self {
-            // The address may come: whoever started this is to try again.
+            // The address may be assigned later, so the service manager should restart the daemon.
             Self::Listen { source, .. } if source.kind() == io::ErrorKind::AddrNotAvailable => {
                 EXIT_FAILED
             }

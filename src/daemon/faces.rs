@@ -1,5 +1,7 @@
-//! The listeners of a daemon: the API over TCP and the control socket, the probes, the agent check.
-//! What they answer is the faces' own.
+//! Binds and runs the daemon's listeners: the API on TCP and on the control socket, the health
+//! probes, and the load balancer's agent check.
+//!
+//! The request handlers are in `http` and `agent::readiness`.
 
 use std::fs;
 use std::io;
@@ -26,17 +28,20 @@ use crate::http::certificate::Certificate;
 use crate::http::names::Names;
 use crate::http::{listen, probes, router};
 
-/// The group of the socket's directory may ask; everybody else on the host may not.
+/// Only the socket's owner and group can connect.
 const CONTROL_SOCKET_MODE: u32 = 0o660;
 
-/// A network that takes longer is waited for by whoever starts this daemon again.
+/// How long to wait for a listen address to be assigned. After that the daemon exits, and its
+/// service manager restarts it.
 const ADDRESS_WITHIN: Duration = Duration::from_secs(30);
 const ADDRESS_AGAIN: Duration = Duration::from_millis(200);
 
-/// Certificates are renewed weeks before they end.
+/// How often the API certificate is reloaded. This is ample, because certificates are renewed weeks
+/// before they expire.
 const RENEW_EVERY: Duration = Duration::from_secs(60);
 
-/// Bound before anything else runs, so that a busy port is an error at once.
+/// The bound sockets. They are bound before anything else starts, so that a port in use fails
+/// immediately.
 pub struct Listeners {
     api: TcpListener,
     tls: Option<Arc<Certificate>>,
@@ -64,7 +69,7 @@ impl Listeners {
     }
 }
 
-/// What the configuration calls this daemon.
+/// Returns the host names under which the API may be addressed.
 fn names(config: &Config) -> Names {
     if config.tls.is_some() {
         return Names::Certified;
@@ -76,7 +81,8 @@ fn names(config: &Config) -> Names {
     Names::Listed(own.chain(listen.page_names.clone()).collect())
 }
 
-/// At a boot the host's address may come after this daemon.
+/// Binds `address`, retrying while it is unassigned. During boot, the daemon can start before the
+/// network is configured.
 async fn bind(address: SocketAddr) -> Result<TcpListener, Error> {
     let end = Instant::now() + ADDRESS_WITHIN;
     let mut is_told = false;
@@ -95,7 +101,8 @@ async fn bind(address: SocketAddr) -> Result<TcpListener, Error> {
     }
 }
 
-/// A socket that an earlier daemon left is replaced: the executor's lock tells whether one still runs.
+/// Binds the control socket, replacing one that an earlier daemon left. The executor lock, not the
+/// socket, shows whether that daemon is still running.
 fn bind_control(path: &Path) -> Result<UnixListener, files::Error> {
     let directory = files::parent(path);
     fs::create_dir_all(directory).map_err(at("create the directory", directory))?;
@@ -111,7 +118,7 @@ fn bind_control(path: &Path) -> Result<UnixListener, files::Error> {
     Ok(listener)
 }
 
-/// Serves all of them until `stop`.
+/// Spawns a task for each listener. They run until `stop` is cancelled.
 pub fn serve(
     work: &mut JoinSet<()>,
     listeners: Listeners,
@@ -154,7 +161,8 @@ pub fn serve(
     Ok(())
 }
 
-/// Every so often, and at once on SIGHUP: that reloads, as with other daemons, and ends nothing.
+/// Reloads the API certificate periodically and on SIGHUP. As with other daemons, SIGHUP does not
+/// stop the process.
 async fn renew(certificate: Option<Arc<Certificate>>, stop: CancellationToken) {
     let Ok(mut hangup) = signal(SignalKind::hangup()) else {
         return stop.cancelled().await;

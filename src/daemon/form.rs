@@ -1,5 +1,7 @@
-//! Forming a cluster and joining one: what a host does once, before it serves. Both may be cut short and
-//! done again. The daemon that serves is not started here.
+//! Implements `cluster init` and `cluster join`, which write a host's identity and certificates
+//! before its daemon first starts.
+//!
+//! Both are safe to run again after an interruption. Neither starts the daemon.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -29,49 +31,52 @@ use crate::machine::commands::{FormCluster, JoinCluster, Settings};
 use crate::machine::refusal::Refusal;
 use crate::plans::origins::Origins;
 
-/// The member's id of whoever forms a cluster.
+/// The member ID of the host that creates a cluster.
 const FOUNDER: MemberId = MemberId(1);
-/// The name under which the first administrator's token is kept.
+/// The name of the first administrator's token.
 const FIRST_TOKEN: &str = "admin";
-/// A write, a signature and two hops.
+/// Allows for one write, one signature and two network hops.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A cluster that was formed on disk; the next `serve` begins it.
+/// The result of `cluster init`. The cluster is created in the Raft log when the daemon next
+/// starts.
 #[derive(Debug)]
 pub struct Formed {
     pub identity: Identity,
-    /// Shown once.
+    /// The first administrator's token. Only its hash is stored, so it can be shown only once.
     pub token: Secret,
     pub ca_fingerprint: Digest,
 }
 
+/// Why `cluster init` or `cluster join` failed.
 #[derive(Debug)]
 pub enum Error {
     Identity(identity::Error),
-    /// This host is a member already.
+    /// This host is already a member.
     Member {
         cluster: String,
         node: NodeName,
         data_dir: PathBuf,
     },
-    /// It was one, and what is left of that cannot be cleared away.
+    /// The state from this host's earlier membership could not be removed.
     Former(former::Error),
     Credentials(pki::Error),
     Directories(crate::agent::files::Error),
-    /// Another cluster looks after this database.
+    /// The ownership marker shows that another cluster manages this database.
     Owned {
         cluster: String,
         marker: PathBuf,
     },
-    /// `cluster.url_allow` names no origin that hosts could fetch from.
+    /// `cluster.url_allow` is invalid.
     Origins(String),
-    /// The cluster was asked and said no.
+    /// The cluster rejected the join request.
     Refused(Refusal),
-    /// The cluster could not be asked, or could not answer now: try again.
+    /// The cluster is unreachable or temporarily unavailable. It is safe to retry.
     Unreachable(String),
 }
 
-/// Makes credentials and identity of a new cluster whose only member this host is, and its CA where none is given.
+/// Writes the credentials and identity for a new cluster with this host as its only member.
+/// Generates a CA unless one is given.
 pub fn init(config: &Config, given: Option<Authority>) -> Result<Formed, Error> {
     let places = DataDirectory::of(config);
     Origins::parse(&config.cluster.url_allow).map_err(|error| Error::Origins(error.to_string()))?;
@@ -113,7 +118,7 @@ pub fn init(config: &Config, given: Option<Authority>) -> Result<Formed, Error> 
         established: false,
         recovered: false,
     };
-    // Last, so that an identity on disk means that all is there.
+    // The identity is written last, so that its presence implies that the other files are complete.
     identity.save(&places.data_dir).map_err(Error::Identity)?;
     Ok(Formed {
         identity,
@@ -145,7 +150,8 @@ fn founder(config: &Config, cluster: String, token: &Secret, key: Digest) -> For
     }
 }
 
-/// Asks the cluster that gave the ticket to let this host in, and writes down what it answers.
+/// Asks the cluster that issued `ticket` to admit this host, and saves the identity and
+/// certificates that it returns.
 pub async fn join(config: &Config, ticket: &JoinTicket) -> Result<Identity, Error> {
     let places = DataDirectory::of(config);
     places.create().map_err(Error::Directories)?;
@@ -203,7 +209,8 @@ pub async fn join(config: &Config, ticket: &JoinTicket) -> Result<Identity, Erro
     Ok(identity)
 }
 
-/// The nonce and key of an earlier try, or new ones, on disk before anybody hears of them.
+/// Returns the nonce and key of an earlier attempt, or generates new ones and saves them before
+/// they are sent.
 fn joining(data_dir: &Path) -> Result<Joining, Error> {
     if let Some(joining) = Joining::load(data_dir).map_err(Error::Identity)? {
         return Ok(joining);
@@ -279,13 +286,14 @@ fn key_of(csr_pem: &str) -> Result<Digest, Error> {
     Ok(Digest::from_bytes(key))
 }
 
-/// The CA's certificate as join tickets name it.
+/// Returns the fingerprint of a CA certificate, as used in join tokens.
 pub fn fingerprint(authority_pem: &str) -> Result<Digest, Error> {
     let bytes = pki::fingerprint(authority_pem).map_err(Error::Credentials)?;
     Ok(Digest::from_bytes(bytes))
 }
 
-/// The configured name for people, and chance so that two clusters of one name are two.
+/// Appends a random suffix to the configured name, so that two clusters with the same name have
+/// different IDs.
 fn new_cluster_id(name: &str) -> String {
     let suffix: String = Digest::from_bytes(chance::bytes()).to_string();
     let suffix: String = suffix.chars().take(8).collect();

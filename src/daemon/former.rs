@@ -1,5 +1,7 @@
-//! A host that was a member of the cluster and joins it anew: it was removed, or its store is an older copy of itself.
-//! Its old member's store goes; the database, its supervisor and the binaries stay as they are.
+//! Lets a former member join its cluster again, after it was removed or its store was restored from
+//! an older copy.
+//!
+//! The old Raft store is deleted. The database, its supervisor and the binaries are not touched.
 
 use std::time::Duration;
 use std::{fmt, fs, io};
@@ -21,18 +23,20 @@ use crate::base::ids::{MemberId, NodeName};
 use crate::config::Config;
 use crate::migration;
 
-/// A log is read when something is wrong, and may have been rotated since.
+/// How often the rejoin instructions are logged. The log may be rotated before an operator reads
+/// it.
 const SAY_AGAIN: Duration = Duration::from_secs(600);
 
+/// The state that an earlier membership left on this host.
 pub struct Former {
     identity: Identity,
-    /// No daemon runs here while it is held.
+    /// Keeps a daemon from running on this host.
     _alone: ExecutorLock,
 }
 
 #[derive(Debug)]
 pub enum Error {
-    /// The daemon of this host runs, or an action that it began.
+    /// The executor lock is held by this host's daemon, or by an action that it started.
     Runs(lock::Error),
     Ledger(ledger_file::Error),
     Store(files::Error),
@@ -40,7 +44,8 @@ pub enum Error {
 }
 
 impl Former {
-    /// `None`: this host was never a member. A member of another cluster than the ticket's stays what it is.
+    /// Returns `None` if this host has never been a member. Fails if it belongs to a different
+    /// cluster than the join token.
     pub fn find(
         config: &Config,
         ticket: &JoinTicket,
@@ -65,14 +70,15 @@ impl Former {
         }))
     }
 
-    /// The cluster has not removed it.
+    /// Returns the error for a host that the cluster has not removed yet.
     pub fn refusal(&self, config: &Config) -> form::Error {
         refusal(&self.identity, config)
     }
 
-    /// Once the cluster has admitted this host as `member`. May be repeated.
+    /// Resets the ledger and deletes the old Raft store, after the cluster has admitted this host
+    /// as `member`. Idempotent.
     pub fn forget(self, member: MemberId, places: &DataDirectory) -> Result<(), Error> {
-        // An earlier try got as far as this, and the store may have grown since.
+        // An earlier attempt already completed, and the store may now hold the new member's data.
         if self.identity.member == member {
             return Ok(());
         }
@@ -89,8 +95,8 @@ impl Former {
     }
 }
 
-/// Says again and again what a person has to do about a store that is an older copy of itself; the host's own work
-/// goes on as without quorum.
+/// Periodically logs how to rejoin while this member's store is outdated. Meanwhile, the host agent
+/// behaves as it does without a quorum.
 pub async fn name_the_way_out(mut participation: watch::Receiver<Participation>, node: NodeName) {
     let outdated = |now: &Participation| *now == Participation::Outdated;
     while participation.wait_for(outdated).await.is_ok() {

@@ -1,5 +1,8 @@
-//! The host's part, made from its configuration: adapter, process manager, and what the supervisor
-//! reads from the same file. Nothing is started here, and nobody who keeps the database now is replaced.
+//! Builds the host's components from the configuration: the database adapter, the process manager
+//! and the built-in supervisor's settings.
+//!
+//! Nothing is started here. If no process manager is configured, the one that already manages the
+//! database is detected and kept.
 
 use std::fmt;
 use std::io::ErrorKind;
@@ -22,7 +25,7 @@ use crate::config::database::{Database, Manager};
 use crate::config::{Config, database, environment};
 use crate::plans::origins::Origins;
 
-/// The configuration names something that this host does not have.
+/// The configuration refers to something that is invalid or missing on this host.
 #[derive(Debug)]
 pub enum Error {
     Adapter(adapter::Error),
@@ -38,13 +41,13 @@ pub enum Error {
         problem: environment::Problem,
     },
     Pm2Home,
-    /// A manager that can only be spoken to by configured commands.
+    /// The database's process manager is unsupported, and needs `database.commands`.
     Keeper {
         program: String,
     },
 }
 
-/// How the daemon reaches the database.
+/// Builds the adapter through which the daemon talks to the database.
 pub fn adapter(config: &Config) -> Result<Arc<Adapter>, Error> {
     let database = &config.database;
     let adapter = match database.adapter {
@@ -108,7 +111,7 @@ fn endpoint(configured: &database::Endpoint) -> http::Endpoint {
     }
 }
 
-/// Who keeps the database's process. Blocking.
+/// Builds the configured process manager, or detects one if none is configured. Blocking.
 pub fn process(config: &Config, config_path: &Path) -> Result<Arc<dyn ProcessManager>, Error> {
     let port = port(config).ok_or_else(|| Error::Address {
         address: config.database.address.clone(),
@@ -149,7 +152,8 @@ pub fn process(config: &Config, config_path: &Path) -> Result<Arc<dyn ProcessMan
     })
 }
 
-/// Who was found to keep the database, and is remembered for a time at which it is down.
+/// The process manager to use. A detected one is saved in `manager.json`, for when the daemon
+/// starts while the database is down.
 #[derive(Debug, Clone, serde::Serialize, serde::Deserialize)]
 struct Kept {
     manager: Manager,
@@ -212,7 +216,7 @@ impl Kept {
     }
 }
 
-/// Where a user's PM2 lives unless its owner says otherwise.
+/// Returns the default `PM2_HOME` of `user`, or of the daemon's user.
 fn home_of(user: Option<&str>) -> Option<PathBuf> {
     let home = match user {
         None => std::env::var_os("HOME")?.into(),
@@ -230,7 +234,7 @@ pub fn port(config: &Config) -> Option<u16> {
     address.rsplit_once(':')?.1.parse().ok()
 }
 
-/// What `run-database` runs with.
+/// Builds the settings for the built-in supervisor (`run-database`).
 pub fn supervisor_settings(config: &Config) -> Result<supervisor::Settings, Error> {
     let database = &config.database;
     let places = DataDirectory::of(config);
@@ -264,7 +268,8 @@ pub fn supervisor_settings(config: &Config) -> Result<supervisor::Settings, Erro
     })
 }
 
-/// Looked up as the system does, wherever it keeps its users.
+/// Looks up a user's IDs with `id`, which covers every user database that the system is configured
+/// for.
 fn owner(user: &str) -> Result<Owner, Error> {
     let numbers = |flag| {
         let said = said("id", &[flag, "--", user])?;
@@ -283,14 +288,15 @@ fn owner(user: &str) -> Result<Owner, Error> {
     })
 }
 
-/// What a program of the system printed, if it ended well.
+/// Runs a command and returns its trimmed standard output if it succeeds.
 fn said(program: &str, arguments: &[&str]) -> Option<String> {
     let output = std::process::Command::new(program).args(arguments).output();
     let output = output.ok().filter(|output| output.status.success())?;
     Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
-/// All that a daemon with this configuration would end with, or fail with in a roll. Blocking.
+/// Returns the configuration problems that would stop the daemon or fail an update on this host.
+/// Blocking.
 pub fn problems(config: &Config) -> Vec<String> {
     let adapter = adapter(config).map(drop);
     let settings = supervisor_settings(config).map(drop);
@@ -303,7 +309,7 @@ pub fn problems(config: &Config) -> Vec<String> {
         .collect()
 }
 
-/// `http://host:port/` as `host:port`.
+/// Extracts `host:port` from a URL such as `http://host:port/`.
 pub fn host_and_port(address: &str) -> Result<&str, Error> {
     let rest = address.split_once("://").map_or(address, |(_, rest)| rest);
     let authority = rest.split('/').next().unwrap_or(rest);

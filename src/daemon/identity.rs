@@ -1,5 +1,8 @@
-//! Who this host is in which cluster, as a file beside the stores. Written before a host forms or joins,
-//! so that a crash in between is gone on with, and never made anew.
+//! The files in the data directory that record this host's cluster membership.
+//!
+//! `member.json` holds its identity, and `joining.json` holds a join in progress. Each is written
+//! before the step that it describes, so that after a crash the host resumes with the same identity
+//! instead of creating another.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -14,22 +17,26 @@ use crate::base::digest::Digest;
 use crate::base::ids::{MemberId, NodeName};
 use crate::machine::commands::FormCluster;
 
+/// The contents of `member.json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
     pub cluster: String,
     pub member: MemberId,
+    /// Starts at 1 and increases with each `cluster recover`.
     pub incarnation: u64,
     pub node: NodeName,
-    /// Set until the cluster is formed and the log says so.
+    /// The command that creates the cluster. Set by `cluster init`, and cleared once it is
+    /// committed.
     pub founding: Option<FormCluster>,
-    /// This member was part of the group: from then on an absent store is an error.
+    /// Whether this member has been part of the Raft group. If so, a missing store is an error.
     pub established: bool,
-    /// Set until the log says that the cluster goes on from here.
+    /// Set by `cluster recover`, and cleared once the recovery is committed.
     #[serde(default)]
     pub recovered: bool,
 }
 
-/// What a joiner keeps before it asks, so that it can ask again as the same one. It holds a key: nothing prints it.
+/// The contents of `joining.json`, saved before the join request so that a retry is recognized as
+/// the same host. It contains a private key, so it does not implement `Debug`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Joining {
     pub nonce: Digest,
@@ -40,7 +47,7 @@ pub struct Joining {
 #[derive(Debug)]
 pub enum Error {
     Io(files::Error),
-    /// The directory is another node's.
+    /// The data directory belongs to another node.
     Foreign {
         path: PathBuf,
         owner: NodeName,
@@ -48,7 +55,7 @@ pub enum Error {
 }
 
 impl Identity {
-    /// `None`: this host belongs to no cluster.
+    /// Reads `member.json`. Returns `None` if this host is not a member of a cluster.
     pub fn load(data_dir: &Path, node: &NodeName) -> Result<Option<Self>, Error> {
         let path = path(data_dir);
         let Some(identity) = read::<Self>(&path)? else {
@@ -62,7 +69,7 @@ impl Identity {
         }
     }
 
-    /// As its store names it.
+    /// Returns the identity in the form that the Raft store uses.
     pub fn store(&self) -> store::Identity {
         store::Identity {
             cluster: self.cluster.clone(),
@@ -91,7 +98,8 @@ impl Joining {
         Ok(())
     }
 
-    /// It has joined: the nonce and the key's copy are needed no more.
+    /// Deletes the file after a successful join, when the nonce and the copy of the key are no
+    /// longer needed.
     pub fn forget(data_dir: &Path) -> Result<(), Error> {
         fail_point("joining.forget");
         files::remove_durably(&joining_path(data_dir)).map_err(Error::Io)

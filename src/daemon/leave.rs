@@ -1,5 +1,5 @@
-//! `node leave`: hands this host back. The database runs on under whatever keeps it; of this program nothing stays but the
-//! configuration, by which the host can join again.
+//! Implements `node leave`, which deletes the daemon's state from this host. The database keeps
+//! running. The configuration file is kept, so that the host can join again.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -12,7 +12,9 @@ use crate::agent::lock::ExecutorLock;
 use crate::agent::{binary, marker};
 use crate::config::Config;
 
-/// Removes every trace, and gives what it removed. Blocking, but for the files beside the database.
+/// Removes the data directory, the control socket, staged releases and the ownership marker, and
+/// returns a list to show the user. Fails if the daemon is running. Most of its file operations
+/// block.
 pub async fn leave(config: &Config) -> Result<Vec<String>, String> {
     let places = DataDirectory::of(config);
     let named = |error: files::Error| format!("{error}: {}", error.source);

@@ -1,4 +1,6 @@
-//! What this member needs of its own host: room, downloads, its keys. Also how it looks at another host's database.
+//! Implements `LocalHost`, through which the control plane checks disk space, downloads and stores
+//! releases, and saves keys on this host. Also provides the leader's probe of other hosts'
+//! databases.
 
 use std::error::Error as _;
 use std::path::PathBuf;
@@ -35,25 +37,26 @@ use crate::plans::origins::{Origins, archive_at};
 use crate::releases::repository::Repository;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);
-/// An archive that takes longer to fetch goes on, and whoever asked for its program is told to ask again.
+/// How long a request waits for an archive. After that the download continues in the background,
+/// and the caller is told to retry.
 const FETCHED_WITHIN: Duration = Duration::from_secs(5);
-/// Whoever asks again, or for the same one, finds what the first brought.
+/// Serializes archive downloads, so that a retry or a concurrent request reuses the first download.
 static ONE_ARCHIVE: Mutex<()> = Mutex::const_new(());
-/// Shorter than a preview waits for this host, so that it hears the reason.
+/// Shorter than the preview's timeout for this host, so that the preview receives the error.
 const SIZE_TIMEOUT: Duration = Duration::from_millis(2_500);
 
 pub struct Host {
     pub switch: Switch,
     pub places: Places,
-    /// As configured now.
+    /// The addresses in the current configuration.
     pub addresses: MoveNode,
-    /// Where this member's keys lie.
+    /// The directory with this member's certificates and keys.
     pub tls: PathBuf,
-    /// Where our own supervisor has the database write.
+    /// The database's log file under the built-in supervisor.
     pub log: PathBuf,
     /// The command that shows the log instead, if systemd or PM2 manages the database.
     pub log_command: Option<String>,
-    /// What is wrong on this host. Blocking.
+    /// Runs the host checks of `doctor` and returns the problems. Blocking.
     pub doctor: Arc<dyn Fn() -> Vec<String> + Send + Sync>,
     /// `None` if the adapter cannot be built, which stops the daemon elsewhere.
     pub data: Option<DataPreview>,
@@ -123,7 +126,8 @@ impl LocalHost for Host {
             let client = self.client(origins)?;
             let artifacts = self.places.artifacts.clone();
             let installed = self.places.install.program().to_owned();
-            // Goes on when nobody waits for it any more, so that who asks again finds more.
+            // Spawned so that the download continues after the timeout, and a retry finds it
+            // further along.
             let fetching = tokio::spawn(async move {
                 let _one = ONE_ARCHIVE.lock().await;
                 let limits = Limits::default();
@@ -235,7 +239,8 @@ impl Host {
     }
 }
 
-/// A database that cannot be asked about its health from afar serves when it accepts a connection.
+/// Returns the leader's probe for the databases of unreachable hosts. If the adapter cannot check
+/// health remotely, a database counts as serving if it accepts a TCP connection.
 pub fn probe(adapter: Arc<Adapter>) -> Probe {
     Arc::new(move |address| {
         let adapter = adapter.clone();

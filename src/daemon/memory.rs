@@ -1,4 +1,5 @@
-//! Nearly all the memory of an idle daemon is its own program, and a part of that only the start needed.
+//! Reduces the daemon's resident memory after startup. Nearly all the memory of an idle daemon is
+//! mapped code, and some of that code runs only during startup.
 
 use std::fs;
 use std::io;
@@ -8,7 +9,7 @@ use std::time::Duration;
 use rustix::mm::{Advice, madvise};
 use tokio::time::sleep;
 
-/// By then a daemon has joined its group and found its database.
+/// By this time, the daemon has joined the Raft group and found its database.
 const START: Duration = Duration::from_secs(15);
 
 pub async fn settle() {
@@ -18,12 +19,13 @@ pub async fn settle() {
     }
 }
 
-/// Gives back what the kernel mapped of the program and its libraries. What runs is mapped again at its next use, from
-/// the page cache.
+/// Drops the resident code pages of the binary and its libraries. Pages that are still needed are
+/// faulted back in from the page cache.
 fn forget_start() -> io::Result<()> {
     let maps = fs::read_to_string("/proc/self/maps")?;
     for (start, length) in maps.lines().filter_map(code) {
-        // SAFETY: nobody writes to these pages, so what comes back is what was there.
+        // SAFETY: These mappings are file-backed and never written, so their contents are the same
+        // when they are faulted back in.
         #[expect(unsafe_code, reason = "no safe function says it")]
         unsafe {
             madvise(
@@ -36,7 +38,8 @@ fn forget_start() -> io::Result<()> {
     Ok(())
 }
 
-/// Where a line of `/proc/PID/maps` has a file's code: read, run and never written.
+/// Parses a line of `/proc/PID/maps`. Returns the start and length if it is a read-only, executable
+/// file mapping.
 fn code(line: &str) -> Option<(usize, usize)> {
     let mut fields = line.split_whitespace();
     let (range, rights) = (fields.next()?, fields.next()?);
@@ -67,7 +70,7 @@ mod tests {
         ] {
             assert_eq!(code(&kept), None, "{kept}");
         }
-        // This very code is given back too, and goes on.
+        // This also drops the pages of the running test, which must continue.
         forget_start().unwrap();
     }
 }

@@ -1,5 +1,8 @@
-//! `cluster recover`: after a majority of the members was lost for good, the cluster goes on from this host alone. Every
-//! step may be repeated; the file that says who this host is comes last.
+//! Implements `cluster recover`, which makes this host the only voter after a majority of the
+//! members is permanently lost.
+//!
+//! Every step can be repeated, and `member.json` is written last, so an interrupted recovery can be
+//! run again.
 
 use std::net::{TcpStream, ToSocketAddrs as _};
 use std::time::Duration;
@@ -16,23 +19,26 @@ use crate::agent::lock::ExecutorLock;
 use crate::base::address::host_of;
 use crate::config::Config;
 
-/// A host that is off says nothing.
+/// A host that is powered off never responds, so connection attempts need a timeout.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 
+/// The stopped member from which the cluster is recovered.
 pub struct Survivor {
+    /// The identity after recovery, with the next incarnation number.
     next: Identity,
     places: DataDirectory,
     authority: Authority,
     credentials: Credentials,
-    /// `None`: an earlier try got as far as this.
+    /// `None` if an interrupted attempt has already recovered the store.
     store: Option<Store>,
     host: String,
-    /// No daemon runs here while it is held.
+    /// Keeps a daemon from running on this host.
     _alone: ExecutorLock,
 }
 
 impl Survivor {
-    /// Changes nothing, apart from migrating a data directory in stored format 1. Blocking.
+    /// Checks that this host can recover the cluster, and opens its store. Changes nothing, apart
+    /// from migrating a data directory in stored format 1. Blocking.
     pub fn find(config: &Config) -> Result<Self, String> {
         stored_format::prepare(config).map_err(|error| error.to_string())?;
         let places = DataDirectory::of(config);
@@ -50,7 +56,7 @@ impl Survivor {
         let failed = |error: pki::Error| error.to_string();
         let credentials = Credentials::load(&places.tls).map_err(failed)?;
         let credentials = credentials.ok_or("this member's certificate is missing")?;
-        // While a CA is being replaced there may be two, and one of them may not be trusted here yet.
+        // During a CA rotation there can be two CAs, and this host may not trust the new one yet.
         let mut held = Authority::load(&places.tls).map_err(failed)?.into_iter();
         let authority = held.find(|held| credentials.trusts(held)).ok_or(
             "this host was never a voter, so it does not have the CA key; recover from a host that was a voter",
@@ -84,8 +90,9 @@ impl Survivor {
         &self.next.cluster
     }
 
-    /// Members that listen, where they and this one would be a majority: then nothing is lost, and going on alone would make
-    /// a second cluster. Blocking.
+    /// Returns the other reachable voters if they form a majority with this host, and otherwise an
+    /// empty list. With such a majority, recovery is unnecessary and would create a second cluster.
+    /// Blocking.
     pub fn others(&self) -> Vec<String> {
         let membership = self
             .store
@@ -110,12 +117,13 @@ impl Survivor {
         }
     }
 
-    /// The newest entry that this host holds, by which survivors are compared.
+    /// Returns the term and index of the last log entry, by which an operator compares surviving
+    /// hosts.
     pub fn newest(&self) -> Option<(u64, u64)> {
         self.store.as_ref()?.newest()
     }
 
-    /// There is no way back from here. Blocking.
+    /// Performs the recovery, which cannot be undone. Blocking.
     pub fn go_on(self) -> Result<(), String> {
         if let Some(store) = self.store {
             store.recover().map_err(|error| error.to_string())?;

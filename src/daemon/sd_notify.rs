@@ -1,4 +1,4 @@
-//! Tells the service manager that the daemon answers (sd_notify(3)), if it has set `NOTIFY_SOCKET`.
+//! Reports readiness to the service manager if `NOTIFY_SOCKET` is set. See `sd_notify(3)`.
 
 use std::ffi::OsStr;
 use std::io;

@@ -1,5 +1,7 @@
-//! The daemon's life: stores, member, host and listeners are opened in order, run until a signal or a
-//! failure, and are closed in the opposite order. The database runs on whatever happens here.
+//! The daemon's lifecycle. It opens the stores and starts the Raft member, the listeners and the
+//! host agent. It runs until a signal or a fatal error, and then shuts them down in reverse order.
+//!
+//! The database keeps running however the daemon stops.
 
 use std::future::pending;
 use std::sync::{Arc, OnceLock};
@@ -53,33 +55,36 @@ use crate::control::{notifier, reconciler, releases, snapshots, term};
 use crate::machine::commands::{Command, FormCluster, MoveNode, RecoverCluster};
 use crate::machine::state;
 
-/// A failed store ends the process even when something else hangs.
+/// After a fatal store error, the process exits within this time even if shutdown hangs.
 const FATAL_PATIENCE: Duration = Duration::from_secs(5);
 
-/// A single voter elects itself within a few of these.
+/// The delay between attempts to commit a startup command. A single voter elects itself within a
+/// few of these.
 const FORM_AGAIN: Duration = Duration::from_millis(50);
-/// What answers in flight get when the daemon ends.
+/// How long in-flight requests have to finish during shutdown.
 const ANSWERS_MAX: Duration = Duration::from_secs(3);
-/// After so long at most the cluster hears that a release was revoked.
+/// How often the release repository is polled by default, which bounds the time to notice a
+/// revocation.
 const LOOK_EVERY: Millis = Millis::seconds(300);
 
-/// How a daemon is started, beside its configuration.
+/// Startup options that are not part of the configuration.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// Given on to `run-database`, which reads the same file.
+    /// Passed to `run-database`, which reads the same file.
     pub config_path: std::path::PathBuf,
-    /// Used while this host belongs to no cluster; afterwards it says nothing new.
+    /// The join token to use if this host is not a member yet. Otherwise it is ignored.
     pub join: Option<JoinTicket>,
 }
 
-/// Serves until SIGTERM or SIGINT. Everything opened is closed again when it returns.
+/// Runs the daemon until SIGTERM or SIGINT. It closes everything that it opened before returning.
 pub async fn serve(config: Config, options: Options) -> Result<(), Error> {
     let places = DataDirectory::of(&config);
     stored_format::prepare(&config).map_err(Error::Format)?;
     places.create().map_err(Error::Files)?;
     let mut identity = identity(&config, &options).await?;
     match marker::claim(config.database.install().replaced(), &identity.cluster) {
-        // The database must not stay down for it; a preview says that no release can be put there.
+        // Start anyway, so that the database does not stay down. A plan preview reports the
+        // problem.
         Err(marker::Error::Io(error)) if error.is_not_writable() => {
             tracing::error!(%error, source = %error.source, "the install directory is not writable; releases cannot be installed");
         }
@@ -89,7 +94,8 @@ pub async fn serve(config: Config, options: Options) -> Result<(), Error> {
     let ledger = ledger_file::LedgerFile::new(&places.ledger, &places.supervisor);
     let ledger_then = ledger.load(&config.node.name).map_err(Error::Ledger)?;
     let listeners = Listeners::bind(&config).await?;
-    // What the ledger says last, until the database was looked at: a restart changes nothing.
+    // Use the ledger's last readiness until the first probe, so that a daemon restart does not
+    // affect the load balancer.
     let switch = match ledger_then.ready {
         true => Switch::new(State::Ready, "the node was ready before the daemon started"),
         false => Switch::new(
@@ -134,20 +140,21 @@ pub async fn serve(config: Config, options: Options) -> Result<(), Error> {
         settled = settle(&config, &began.replica, &mut identity) => settled,
         () = signalled() => Ok(()),
     };
-    // In this order: no new requests, no new decisions, then the member with its lead and its store.
+    // The order matters: stop accepting requests, stop making decisions, then give up leadership
+    // and close the store.
     ending.cancel();
     let answered = async { while answering.join_next().await.is_some() {} };
     if timeout(ANSWERS_MAX, answered).await.is_err() {
         tracing::warn!("timed out waiting for in-flight requests during shutdown");
     }
-    // Nobody listens any more when all has ended already.
+    // Sending fails only if every task has already exited.
     let _ = stop.send(true);
     began.replica.member().shutdown().await;
     work.shutdown().await;
     outcome
 }
 
-/// Who this host is; where it is nobody yet, it joins with its ticket.
+/// Loads this host's identity. If it has none and a join token was given, joins the cluster first.
 async fn identity(config: &Config, options: &Options) -> Result<Identity, Error> {
     let known =
         Identity::load(&config.node.data_dir, &config.node.name).map_err(Error::Identity)?;
@@ -158,12 +165,12 @@ async fn identity(config: &Config, options: &Options) -> Result<Identity, Error>
     }
 }
 
-/// The member that runs, and what stands on it.
+/// The running Raft member and the services built on it.
 struct Began {
     replica: Replica,
     evidence: Arc<Evidence>,
     member_service: Arc<MemberService>,
-    /// The member lives on it.
+    /// Keeps the Raft thread alive.
     _consensus: Consensus,
 }
 
@@ -223,7 +230,7 @@ async fn begin(
     };
     let member_service = MemberService::new(replica.clone(), who, keys, Arc::new(host));
     let member_service = Arc::new(member_service);
-    // It was empty until here, and nobody else fills it.
+    // This cannot fail, because the cell is set only here.
     let _ = slot.set(member_service.clone());
     Ok(Began {
         replica,
@@ -268,7 +275,7 @@ async fn start_member(
     );
     let advertised = config.listen.members_address();
     let consensus = Consensus::start().map_err(Error::Consensus)?;
-    // All of it there: the threads of the store inherit its priority.
+    // Open the store on the Raft thread too, so that the store's threads inherit its priority.
     let started = consensus.run(async move {
         let store = Store::open(&dir, owner, presence, fatal).map_err(Error::Store)?;
         let listener = TcpListener::bind(address).await;
@@ -303,6 +310,7 @@ fn image_policy() -> member::ImagePolicy {
     policy
 }
 
+/// Spawns the background tasks. Those for the leader are idle on other members.
 fn run_control(
     work: &mut JoinSet<()>,
     config: &Config,
@@ -358,8 +366,8 @@ fn run_control(
     ));
 }
 
-/// Forms the cluster where that is still to be done, and notes when this member is part of it. Ends only
-/// with a failure.
+/// Commits a pending `cluster init` or `cluster recover`, and records in `member.json` when this
+/// member is part of the Raft group. Returns only on failure.
 async fn settle(config: &Config, replica: &Replica, identity: &mut Identity) -> Result<(), Error> {
     let data_dir = &config.node.data_dir;
     if let Some(founder) = identity.founding.clone() {
@@ -368,7 +376,7 @@ async fn settle(config: &Config, replica: &Replica, identity: &mut Identity) -> 
             peer_addr: founder.peer.clone(),
             key: founder.key.map(|key| *key.as_bytes()),
         };
-        // Formed before a crash is formed.
+        // This fails harmlessly if Raft was initialized before a crash.
         if let Err(error) = replica.member().init(seat).await {
             tracing::debug!(%error, "skipped Raft initialization");
         }
@@ -412,7 +420,8 @@ async fn settle(config: &Config, replica: &Replica, identity: &mut Identity) -> 
     pending().await
 }
 
-/// Proposes until the log shows it: a single voter has to elect itself first.
+/// Proposes `command` until the state shows its effect. Attempts fail until the single voter has
+/// elected itself.
 async fn until(replica: &Replica, command: Command, is_so: impl Fn(&state::State) -> bool) {
     while !is_so(&replica.state()) {
         if let Err(lost) = replica.submit(replica.own(command.clone())).await {
@@ -422,13 +431,15 @@ async fn until(replica: &Replica, command: Command, is_so: impl Fn(&state::State
     }
 }
 
-/// A failed store says so here, and ends the process by itself when nobody acts on it.
+/// Creates the handler for fatal store errors. It reports the error on the returned channel, and
+/// exits the process if the daemon has not shut down within `FATAL_EXIT_TIMEOUT`.
 fn fatal() -> (Fatal, mpsc::UnboundedReceiver<String>) {
     let (tell, told) = mpsc::unbounded_channel();
     let fatal = Fatal::new(move |reason| {
-        // The daemon may be ending already.
+        // The daemon may already be shutting down.
         let _ = tell.send(reason.to_owned());
-        // A thread of its own: the runtime may be what hangs, and the failure may have met any thread.
+        // Use a plain thread, because the runtime may be hung and the error can occur on any
+        // thread.
         std::thread::spawn(|| {
             std::thread::park_timeout(FATAL_PATIENCE);
             std::process::exit(i32::from(EXIT_STORAGE));
@@ -458,7 +469,7 @@ pub(super) fn executor_places(config: &Config, places: &DataDirectory) -> execut
         artifacts: places.artifacts.clone(),
         backups: places.backups.clone(),
         data: config.database.data().map(Data::new),
-        // An address without one is refused before anything acts.
+        // An address without a port is rejected before the agent acts.
         port: host::port(config).unwrap_or_default(),
         reach: config.origins.clone(),
         keyring: Keyring::new(places.trust.clone(), &config.origins),

@@ -1,5 +1,8 @@
-//! How a supervisor is started so that it outlives this daemon, whatever ends that: a service manager that ends all
-//! processes of its group, PM2 that ends all below the daemon's, the kernel that is out of memory.
+//! Builds the commands that start the built-in supervisor (`run-database`) so that it outlives the
+//! daemon.
+//!
+//! The supervisor must survive however the daemon is stopped: systemd kills the daemon's control
+//! group, PM2 kills its process tree, or the kernel runs out of memory.
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -7,7 +10,8 @@ use std::path::Path;
 use crate::agent::files::{self, at};
 use crate::agent::process::proc;
 
-/// The ways, the best first.
+/// Returns the commands to try in order: a transient systemd unit if possible, then a detached
+/// process.
 pub fn of(config_path: &Path) -> Result<Vec<Vec<OsString>>, files::Error> {
     let program =
         std::env::current_exe().map_err(at("find this program in", Path::new("/proc/self/exe")))?;
@@ -23,7 +27,7 @@ pub fn of(config_path: &Path) -> Result<Vec<Vec<OsString>>, files::Error> {
     Ok(unit.into_iter().chain([detached]).collect())
 }
 
-/// This daemon is a service of systemd, and may make another.
+/// Whether the daemon runs as a systemd service and is root, so that it can create another unit.
 fn is_unit() -> bool {
     let group = proc::control_group(std::process::id()).unwrap_or_default();
     let service = group

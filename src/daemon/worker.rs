@@ -1,4 +1,7 @@
-//! The host's work: the executor's lock, the supervisor, and the driver that acts.
+//! Assembles and runs the host agent, which manages the local database.
+//!
+//! It takes the executor lock, which allows only one agent to act on the host, connects to the
+//! process manager, and runs the agent's driver loop.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -25,9 +28,11 @@ use crate::agent::readiness::Switch;
 use crate::config::Config;
 use crate::config::load::load;
 
-/// An older action gets this long to end by itself before its process group is ended.
+/// How long an action left by a previous daemon may hold the executor lock before its process group
+/// is killed.
 const LOCK_PATIENCE: Duration = Duration::from_secs(10);
 
+/// Everything that the host agent needs to start.
 pub struct Worker<'a> {
     pub config: &'a Config,
     pub config_path: &'a Path,
@@ -36,11 +41,12 @@ pub struct Worker<'a> {
     pub link: Arc<dyn Link>,
     pub switch: Switch,
     pub ledger: LedgerFile,
+    /// The agent's recorded progress, as loaded from `ledger`.
     pub host: Ledger,
 }
 
 impl Worker<'_> {
-    /// Works until `stop` changes or the ledger cannot be written.
+    /// Runs the agent until `stop` changes or the ledger cannot be written.
     pub async fn run(self, stop: watch::Receiver<bool>) -> Result<(), Error> {
         let path = self.places.executor_lock();
         let lock = ExecutorLock::take_or_end(&path, LOCK_PATIENCE)
@@ -54,7 +60,7 @@ impl Worker<'_> {
             Err(error @ process::Error::ForeignDatabase { .. }) => {
                 return Err(Error::Process(error));
             }
-            // The driver goes on trying; the cluster hears of a database that is down.
+            // The driver keeps retrying, and reports the database as down in the meantime.
             Err(error) => {
                 tracing::error!(%error, "the database's process manager is unavailable; retrying")
             }
@@ -73,7 +79,7 @@ impl Worker<'_> {
         let path = self.config_path.to_owned();
         let read = move || {
             let config = load(&path, std::env::vars()).map_err(|error| {
-                // The lines below the first quote the file, with whatever secret stands there.
+                // The lines after the first quote the file, which can contain secrets.
                 let first = error.to_string().lines().next().map(str::to_owned);
                 first.unwrap_or_default()
             })?;

@@ -1,12 +1,15 @@
-//! The web page at the daemon's address: three files, made of nothing, that use the public API like any other client. They
-//! say nothing of the cluster, so whoever asks gets them.
+//! Serves the web page: three embedded static files with no dependencies.
+//!
+//! The page uses the public API like any other client. The files contain no cluster data, so they
+//! are served without authentication.
 
 use axum::Router;
 use axum::body::Body;
 use axum::http::{HeaderValue, Response, header};
 use axum::routing::get;
 
-/// What the page may do, whatever text of other people it shows: run and load what lies beside it, and ask this daemon.
+/// The content security policy. Even if the page displays untrusted text, it can load only its own
+/// files and connect only to this daemon.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
@@ -39,7 +42,7 @@ fn file(kind: &'static str, text: &'static str) -> Response<Body> {
         (header::CONTENT_SECURITY_POLICY, POLICY),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (header::REFERRER_POLICY, "no-referrer"),
-        // The next version of this daemon has another page.
+        // The files change when the daemon is upgraded.
         (header::CACHE_CONTROL, "no-cache"),
     ];
     let headers = headers.map(|(name, value)| (name, HeaderValue::from_static(value)));

@@ -26,21 +26,21 @@ use crate::machine::state::State;
 use crate::plans::plan::Plan;
 use crate::plans::progress::{Status, Step};
 
-/// The media type of [`text`].
+/// The media type of the output of `text`.
 pub const KIND: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 type Labels = Vec<(&'static str, String)>;
 
-/// What the daemon that is asked knows beside the state.
+/// The inputs to a scrape other than the cluster state.
 pub struct Seen {
     pub node: NodeName,
     pub consensus: Consensus,
     pub leads: bool,
     pub host: HostView,
-    /// Of the leader.
+    /// What the cluster is waiting for. Used only on the leader.
     pub waits: Vec<Wait>,
     pub wall_ms: u64,
-    /// Until when the API's own certificate counts.
+    /// When the API certificate expires, in Unix milliseconds.
     pub certificate_until_ms: Option<u64>,
     pub cache_hit_ratio: f64,
 }
@@ -204,7 +204,8 @@ fn add_waits(scrape: &mut Scrape, state: &State, seen: &Seen) {
     scrape.gauge(&catalog::NEEDS_OPERATOR, Some(count as f64));
 }
 
-/// Of some waits nobody remembers when they began: then since the last move of a node in their plan.
+/// Returns how long a wait has lasted, in seconds. If its start was not recorded, uses the time
+/// since a node of its plan last made progress.
 fn waited(state: &State, wait: &Wait) -> f64 {
     let stood = || {
         let is_its = |plan: &&Plan| wait.plan.is_none_or(|id| id == plan.id);

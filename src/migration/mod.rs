@@ -4,12 +4,13 @@
 //! running. Each daemon migrates its own data directory before it opens anything else:
 //!
 //! 1. It converts the state rows and purges the applied log, in one atomic write.
-//! 2. It converts the ledger and the CA key file.
-//! 3. It ends the old supervisor and records the database's process for the new one.
+//! 2. It converts the ledger (the host agent's record of its progress) and the CA key file.
+//! 3. It stops the old supervisor and records the database's process for the new one.
 //! 4. It removes `resident/`, the directory that only format 1 has.
 //!
-//! Every step can be repeated, and `resident/` goes last, so a daemon that is killed at any point
-//! resumes at its next start. The first leader then commits a [`checkpoint`].
+//! Every step can be repeated, and `resident/` is removed last, so a daemon that is killed at any
+//! point resumes at its next start. The first leader then commits a checkpoint, which makes the
+//! state identical on all members (see `checkpoint`).
 //!
 //! Two kinds of data are never rewritten and are converted when they are read: journal records,
 //! whose hashes cover their stored form, and log entries that were not yet applied.

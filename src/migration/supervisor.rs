@@ -37,7 +37,7 @@ struct ProcessRecord {
     boot: String,
 }
 
-/// Ends the old supervisor and converts its state. The daemon starts a new supervisor later.
+/// Stops the old supervisor and converts its state. The daemon starts a new supervisor later.
 pub fn take_over(old: &Path, new: &Path) -> Result<(), Error> {
     end_old_supervisor(old).map_err(at("end the old supervisor in", old))?;
     let log = old.join("resident.log");

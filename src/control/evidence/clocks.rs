@@ -1,5 +1,7 @@
-//! What the members' wall clocks show, as far as the leader heard it lately. What passes for the cluster's time is
-//! what a majority of them has reached, so that no minority with a wrong clock moves it.
+//! Derives the cluster's wall time from the clock readings in recent health samples.
+//!
+//! The cluster's time is the latest time that a majority of the voters has reached, so a minority
+//! with wrong clocks cannot move it.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +14,7 @@ use crate::base::numbers::reached_by_majority;
 use crate::control::replica::millis;
 
 impl Evidence {
-    /// Takes what a member's wall clock showed when it sent what has just arrived here.
+    /// Records the wall clock reading from a member's health sample.
     pub fn clock(&self, term: u64, member: MemberId, wall_ms: Option<u64>) {
         self.clock_at(term, member, wall_ms, Instant::now());
     }
@@ -26,8 +28,11 @@ impl Evidence {
         };
     }
 
-    /// The time that a majority of `voters` says has come, of whom `me` reads `own_ms`; nothing while too few were
-    /// heard lately. A clock is taken to be behind by as long as its word was on the way, never ahead.
+    /// Returns the latest time that a majority of `voters` has reached, or `None` if too few have
+    /// reported recently. `own_ms` is the local clock.
+    ///
+    /// A reading is advanced by the time since it arrived. Network delay therefore makes a clock
+    /// appear behind, never ahead.
     pub fn majority_wall_ms(
         &self,
         term: u64,
@@ -80,7 +85,7 @@ mod tests {
         let (ahead_ms, behind_ms) = (NOW_MS + TEN_YEARS_MS, NOW_MS - TEN_YEARS_MS);
         assert_eq!(reads(3, ahead_ms, start), None);
         evidence.clock_at(3, MemberId(2), Some(NOW_MS), start);
-        // Of two, only what both have reached.
+        // With two readings, the majority has reached only the earlier one.
         assert_eq!(reads(3, ahead_ms, after(1_000)), Some(NOW_MS + 1_000));
         assert_eq!(reads(3, behind_ms, after(1_000)), Some(behind_ms));
         evidence.clock_at(3, MemberId(3), Some(NOW_MS + 7), start);
@@ -88,7 +93,7 @@ mod tests {
         assert_eq!(reads(3, behind_ms, start), Some(NOW_MS));
         assert_eq!(reads(3, ahead_ms, after(3_100)), None);
         assert_eq!(reads(4, ahead_ms, start), None);
-        // Learners are not asked, and neither is a daemon that does not say.
+        // Learners are ignored, and so is a daemon that does not report its clock.
         evidence.clock_at(3, MemberId(4), Some(ahead_ms), start);
         evidence.clock_at(3, MemberId(3), None, start);
         assert_eq!(reads(3, ahead_ms, start), Some(NOW_MS));

@@ -1,4 +1,4 @@
-//! Which cluster versions the daemons support, as far as the leader heard it lately.
+//! Reports which cluster versions each daemon supports, according to its latest health sample.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use crate::base::limits::HEALTH_AGE_MAX;
 use crate::base::version::Supported;
 
 impl Evidence {
-    /// Of those whose host this leader heard lately, in this term.
+    /// Returns the supported versions of the nodes that have sent a recent sample in `term`.
     pub fn supported(&self, term: u64) -> BTreeMap<NodeName, Supported> {
         self.supported_at(term, Instant::now())
     }
@@ -52,7 +52,7 @@ mod tests {
         assert_eq!(evidence.supported_at(3, after(2_900)), known);
         assert_eq!(evidence.supported_at(3, after(3_100)), BTreeMap::new());
         assert_eq!(evidence.supported_at(4, start), BTreeMap::new());
-        // The daemon that took its place does not say.
+        // The daemon was replaced by one that does not report its versions.
         evidence.take_at(3, name, sample(true), None, after(100));
         assert_eq!(evidence.supported_at(3, after(200)), BTreeMap::new());
     }

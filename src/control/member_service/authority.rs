@@ -1,6 +1,11 @@
-//! The cluster's CA at this host. Its key lies with every voter, so that whoever is left can admit a host; it travels
-//! between members only, and is written where only this program's user reads it. While the CA is being replaced, what is
-//! due here is worked out from the log's present step and from what this host holds, as often as one likes.
+//! Manages this member's certificates and its copy of the cluster's certificate authority (CA),
+//! including CA rotation.
+//!
+//! Every voter holds the CA key, so that any surviving voter can admit a host. The key is sent only
+//! between members, and is stored in a file that only the daemon's user can read.
+//!
+//! During a rotation, a member derives its next action from the phase in the cluster state and from
+//! the keys that it holds, so every action can be repeated. See `docs/internals/ca-rotation.md`.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
@@ -30,23 +35,23 @@ use crate::machine::state::{Reply, State};
 
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What this host shows and trusts, and the CAs whose keys it has.
+/// This member's TLS credentials, and the CAs whose private keys it holds.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Keys {
     pub credentials: Credentials,
     pub authorities: Vec<Authority>,
 }
 
-/// They are as the files say, and in use.
+/// The keys that are in use. They always match the files on disk.
 pub(super) struct Held(Mutex<Inner>);
 
 struct Inner {
     keys: Keys,
-    /// The CA that signed the certificate which is shown.
+    /// The fingerprint of the CA that signed this member's certificate.
     issuer: Option<Digest>,
     /// False if the member's certificate expires before that CA.
     lasts_as_long_as_ca: bool,
-    /// The newest step of a replacement that this host has done.
+    /// The last step of a CA rotation that this host has completed.
     replaced: Option<Step>,
 }
 
@@ -91,7 +96,7 @@ impl Held {
 }
 
 impl MemberService {
-    /// The CA that signs for members now, if this one holds its key.
+    /// Returns the CA that currently signs member certificates, if this member has its key.
     pub(super) fn signer(&self) -> Option<Authority> {
         let step = step(&self.replica.state());
         let new = step.filter(|step| step.phase != Phase::Trust);
@@ -100,7 +105,7 @@ impl MemberService {
         held.keys.authority(signs).cloned()
     }
 
-    /// The newest one, for a voter and for nobody else.
+    /// Returns the newest CA's certificate and key, but only to a voter.
     pub fn give_authority(&self, to: MemberId) -> AuthorityAnswer {
         let votes = self.replica.consensus().voters.contains(&to.0);
         let newest = self.newest().filter(|_| votes)?;
@@ -110,9 +115,10 @@ impl MemberService {
         Some((held.certificate_pem.clone(), held.key_pem.clone()))
     }
 
-    /// A certificate of the new CA for a member that keeps its key.
+    /// Issues a certificate from the newest CA for a member's existing key.
     pub fn certify(&self, member: MemberId, ask: &CertifyAsk) -> CertifyAnswer {
-        // This member may not have heard yet that certificates are changed now; the one that asks has.
+        // Sign in any phase, because the requester may have applied the next phase before this
+        // member.
         let signs = self.newest().filter(|newest| *newest == ask.authority)?;
         let signer = self.held.keys().authority(signs).cloned()?;
         let state = self.replica.state();
@@ -131,13 +137,13 @@ impl MemberService {
         issued.ok()
     }
 
-    /// What the leader hears of it, with each sample.
+    /// Returns the last completed rotation step, which each health sample reports to the leader.
     pub(super) fn replaced(&self) -> Option<Step> {
         self.held.lock().replaced
     }
 
-    /// Does what is due here: a voter holds the newest CA's key, and every member follows a replacement. It may be cut
-    /// short anywhere. `Err`: what keeps this host from it.
+    /// Brings this member's keys up to date. A voter fetches the newest CA's key, and every member
+    /// performs the current step of a rotation. Safe to interrupt at any point.
     pub(super) async fn follow_ca(&self) -> Result<(), String> {
         let _one = self.renewing.lock().await;
         let state = self.replica.state();
@@ -158,7 +164,8 @@ impl MemberService {
         if keys != before {
             return self.take_into_use(keys).await;
         }
-        // A connection that was made before may still be known by what is to be dropped next.
+        // The step is complete only once older connections have closed. They may have been
+        // authenticated with a CA that the next phase drops.
         let step = step(&state);
         if self.replaced() != step && self.replica.member().is_renewed() {
             self.held.lock().replaced = step;
@@ -181,7 +188,7 @@ impl MemberService {
         Ok(())
     }
 
-    /// Makes of them what this step of the replacement asks.
+    /// Updates `keys` as the current phase of the rotation requires.
     async fn fit(&self, keys: &mut Keys, replacement: &Replacement) -> Result<(), String> {
         let Replacement {
             certificate_pem,
@@ -189,7 +196,8 @@ impl MemberService {
         } = replacement;
         let shown = keys.issuer();
         if step.phase == Phase::Trust {
-            // Its certificates are valid as long as it is: nobody shows one before every clock agrees.
+            // New certificates have the CA's validity period. No member may present one until it is
+            // valid by every host's clock.
             if !pki::is_valid_at(certificate_pem, self.wall_time()) {
                 return Err("the new CA certificate is not valid at this host's current time; check its clock".to_owned());
             }
@@ -216,7 +224,8 @@ impl MemberService {
         Ok(())
     }
 
-    /// Of this host itself, or of a voter.
+    /// Obtains a certificate from `authority`. Signs it locally if this member has the key, and
+    /// otherwise asks the voters.
     async fn ask_certificate(
         &self,
         credentials: &Credentials,
@@ -236,6 +245,7 @@ impl MemberService {
             .ok_or_else(|| "failed to reach a voter that can sign with the new CA".to_owned())
     }
 
+    /// Fetches a CA's certificate and key from another voter.
     async fn fetch(&self, wanted: Digest) -> Result<Authority, String> {
         let taken = |answer: AuthorityAnswer| {
             let (certificate_pem, key_pem) = answer?;
@@ -243,7 +253,7 @@ impl MemberService {
                 certificate_pem,
                 key_pem,
             };
-            // One that lags behind may answer with the CA before.
+            // A lagging voter can return the previous CA.
             (id(&got) == Some(wanted)).then_some(got)
         };
         let got = self.ask_voters(wire::AUTHORITY, &(), taken);
@@ -251,7 +261,7 @@ impl MemberService {
             .ok_or_else(|| "failed to reach a voter that has the CA key".to_owned())
     }
 
-    /// Until one has what is wanted.
+    /// Asks the other voters in turn until `wanted` accepts a response.
     async fn ask_voters<A: Serialize, T: DeserializeOwned, W>(
         &self,
         path: &str,
@@ -270,7 +280,8 @@ impl MemberService {
         None
     }
 
-    /// On disk first: after a crash this host must still be what others took it for.
+    /// Saves the keys and then starts using them. In this order, a crash cannot revert the host to
+    /// credentials that other members believe it has replaced.
     async fn take_into_use(&self, keys: Keys) -> Result<(), String> {
         let (local_host, kept) = (Arc::clone(&self.local_host), keys.clone());
         let written = off_runtime(move || local_host.keep(&kept)).await;
@@ -286,14 +297,15 @@ impl MemberService {
         Ok(())
     }
 
-    /// Has the leader do it, wherever it is.
+    /// Starts a CA rotation on the leader, forwarding the request if necessary.
     pub(super) async fn replace_anywhere(&self, ask: ReplaceAsk) -> Result<Reply, WriteError> {
         let here = || -> BoxFuture<'_, _> { Box::pin(self.replace(&ask)) };
         self.ask_leader(wire::REPLACE, &ask, here, STEER_TIMEOUT)
             .await?
     }
 
-    /// Begins the replacement, if this member leads: the new CA's key is on this disk before the log knows of it.
+    /// Starts a CA rotation if this member is the leader. The new key is on disk before the command
+    /// is proposed.
     pub async fn replace(&self, ask: &ReplaceAsk) -> SteerAnswer {
         if !self.leads() {
             return Answer::NotLeader;
@@ -311,7 +323,7 @@ impl MemberService {
             Some((certificate_pem, key_pem)) => {
                 Authority::given(certificate_pem, key_pem, self.wall_time())
             }
-            // By a majority's clock: to every host it must be valid at once.
+            // Date the CA by the majority's clock, so that it is immediately valid on every host.
             None => Authority::create(&self.identity.cluster, time(self.replica.wall_ms())),
         };
         let new = match new {
@@ -339,13 +351,13 @@ impl MemberService {
         Answer::Known(self.put(call).await)
     }
 
-    /// The CA whose key every voter is to hold.
+    /// Returns the fingerprint of the newest CA, whose key every voter must hold.
     fn newest(&self) -> Option<Digest> {
         let step = step(&self.replica.state());
         step.map(|step| step.authority).or(self.held.issuer())
     }
 
-    /// By this host's own clock, as TLS sees it.
+    /// Returns this host's own wall clock, which is the one that TLS validation uses.
     pub(super) fn wall_time(&self) -> SystemTime {
         time(wall_ms(&self.replica.clock().now()))
     }
@@ -359,7 +371,7 @@ fn step(state: &State) -> Option<Step> {
     state.head.authority.as_ref().map(|known| known.step)
 }
 
-/// SHA-256 of its certificate.
+/// Returns the SHA-256 digest of the CA's certificate.
 fn id(authority: &Authority) -> Option<Digest> {
     let id = pki::fingerprint(&authority.certificate_pem).ok()?;
     Some(Digest::from_bytes(id))

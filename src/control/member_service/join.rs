@@ -1,6 +1,8 @@
-//! Joining: a host with a join token gets a member id from the log and a certificate from the CA. A member without
-//! the CA's key hands the request on to one that votes. Becoming part of the group follows by itself, once the log
-//! knows the member.
+//! Handles a host's request to join the cluster.
+//!
+//! A host with a valid join token gets a member ID from the state machine and a certificate from
+//! the CA. A member without the CA key forwards the request. Once the node is in the cluster state,
+//! the leader adds it to the Raft group automatically (see `membership`).
 
 use std::time::Duration;
 
@@ -18,12 +20,14 @@ use crate::machine::commands::Command;
 use crate::machine::refusal::{Refusal, Unfit};
 use crate::machine::state::Reply;
 
-/// A write, a signature, and one hop.
+/// Allows for one write, one signature and one network hop.
 const HAND_ON_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl MemberService {
+    /// Admits the host, or forwards its request if this member cannot sign certificates. A request
+    /// is forwarded at most once.
     pub async fn join(&self, from: PeerIdentity, ask: JoinAsk) -> JoinAnswer {
-        // Its daemon would refuse to start, and the cluster would be left with a dead member.
+        // The joiner's daemon would refuse to start, leaving the cluster with a dead member.
         if ask
             .owned_by
             .as_ref()
@@ -44,7 +48,8 @@ impl MemberService {
 
     async fn admit(&self, ask: JoinAsk) -> JoinAnswer {
         let host = host_of(&ask.joiner.peer);
-        // It would stop at the first entry that it does not know.
+        // A daemon that does not support the cluster version would stop at the first entry that it
+        // cannot decode.
         let version = self.replica.state().head.version;
         let supports = ask.supports.unwrap_or(version::Supported::FIRST);
         if !supports.includes(version) {
@@ -75,7 +80,9 @@ impl MemberService {
             member: member.0,
             incarnation,
         };
-        // From the entry on a replacement of the CA waits for this host. It must begin with what the others show now.
+        // Once the join is committed, a CA rotation waits for this host too. Catch up with a
+        // linearizable read, so that its certificate is from the CA that the other members present
+        // now.
         let is_known = self.replica.read().await.is_ok();
         let Some(authority) = self.signer().filter(|_| is_known) else {
             let why = "this member cannot determine the current signing CA".to_owned();
@@ -97,6 +104,7 @@ impl MemberService {
         }
     }
 
+    /// Tries the other members in turn until one has the CA key.
     async fn hand_on(&self, ask: JoinAsk) -> JoinAnswer {
         let me = self.replica.me();
         let others: Vec<_> = self.replica.consensus().nodes.into_keys().collect();

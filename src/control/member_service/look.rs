@@ -1,4 +1,5 @@
-//! One host's look at an artifact and its disk, for a preview that another member makes.
+//! The per-host checks of a plan preview: whether each host can fetch and install the release, and
+//! the limits of its data checks. The leader requests them from all hosts in parallel.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,11 +17,11 @@ use crate::control::peers::wire::{self, HostCheck, HostCheckRequest};
 use crate::machine::state::State;
 use crate::plans::spec::{Kind, Release, Spec};
 
-/// A preview answers a waiting person.
+/// Kept short, because an operator is waiting for the preview.
 const LOOK_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl MemberService {
-    /// What this host sees of the artifact.
+    /// Checks the release on the local host. Returns an empty result on timeout.
     pub async fn look(&self, ask: HostCheckRequest) -> HostCheck {
         let origins = self.replica.origins();
         timeout(LOOK_TIMEOUT, self.local_host.look(ask, origins))
@@ -69,7 +70,7 @@ impl MemberService {
         nodes_by_caution.into_iter().map(line).collect()
     }
 
-    /// What every host sees of it; a host that does not answer is left out.
+    /// Checks the release on every host. Hosts that do not respond are omitted.
     pub(super) async fn look_everywhere(
         &self,
         state: &State,

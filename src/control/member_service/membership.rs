@@ -1,6 +1,9 @@
-//! Changes of leader and of membership, made by the leader: announced in the log, done by consensus,
-//! ended in the log. What nobody asked for but must happen (admitting a joiner, giving it a vote, ending
-//! a change that a dead leader announced) is found by looking, not by remembering.
+//! Leadership transfers and membership changes, which the leader performs.
+//!
+//! A change has three steps: commit `OpenMembership`, change the Raft configuration, and commit
+//! `CloseMembership`. The leader also makes changes automatically. It adds joined nodes as
+//! learners, promotes them, and completes changes that a failed leader left open. It derives this
+//! work from the current state each time, so a new leader needs no handover.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,29 +29,31 @@ use crate::machine::commands::{Change, CloseMembership, Command, OpenMembership,
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Reply, State};
 
-/// A change waits for its configuration to be committed; a learner need not have caught up.
+/// How long to wait for a new configuration to commit. This does not include a learner catching up.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
-/// A request to steer waits for the change and for one move of leadership.
+/// Allows for one membership change and one leadership transfer.
 pub(super) const STEER_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long a request waits for its turn behind another change.
+/// How long a request waits for another change to finish.
 const TURN_TIMEOUT: Duration = Duration::from_secs(2);
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// A cluster that has lost the CA's key is not to be asked for it all the time.
+/// The delay after a failed key update, so that a cluster that has lost its CA key is not asked for
+/// it constantly.
 const KEYS_AGAIN: Duration = Duration::from_secs(5);
 
-/// What no request asks for, worked out anew each time.
+/// A membership operation that the leader performs automatically.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Chore {
-    /// A change is half done: whoever began it died, lost the lead or gave up between its halves.
-    /// `leaves`: the member that loses its vote by it.
+    /// Leaves a joint configuration, because the leader that entered it crashed, lost leadership or
+    /// timed out. `leaves` is the member that loses its vote, and `retain` keeps it as a learner.
     Finish {
         retain: bool,
         leaves: Option<MemberId>,
     },
-    /// A change is announced, and nobody is at it any more.
+    /// Closes a change that is open but no longer in progress. `done` is whether it took effect.
     Close {
         done: bool,
     },
+    /// Adds a node that has joined to the Raft group.
     Admit {
         member: MemberId,
         seat: Seat,
@@ -57,7 +62,7 @@ enum Chore {
         node: NodeName,
         member: MemberId,
     },
-    /// A member is reached elsewhere now, as its host has told the log.
+    /// Updates a member's address in the Raft configuration to match the cluster state.
     Reseat {
         member: MemberId,
         seat: Seat,
@@ -65,7 +70,7 @@ enum Chore {
 }
 
 impl MemberService {
-    /// Has the leader do it, wherever it is.
+    /// Runs a transfer or membership change on the leader, forwarding it if necessary.
     pub(super) async fn steer_anywhere(&self, ask: SteerAsk) -> Result<Reply, WriteError> {
         self.ask_leader(
             wire::STEER,
@@ -76,7 +81,7 @@ impl MemberService {
         .await?
     }
 
-    /// Does it, if this member leads.
+    /// Runs a transfer or membership change if this member is the leader.
     pub async fn steer(&self, ask: &SteerAsk) -> SteerAnswer {
         if !self.leads() {
             return Answer::NotLeader;
@@ -87,7 +92,7 @@ impl MemberService {
                 Steer::Change { node, act } => self.change(ask, node, *act).await,
             }
         };
-        // What was announced is ended by whoever leads once there is a quorum again.
+        // If the quorum is lost, the next leader closes any change that was opened.
         tokio::select! {
             answer = done => answer,
             () = self.patience() => Answer::Known(Err(WriteError::OutcomeUnknown)),
@@ -124,7 +129,8 @@ impl MemberService {
             Ok(node) => node.member,
             Err(refusal) => return Answer::Known(Err(WriteError::Refused(refusal))),
         };
-        // A leader cannot take its own vote; whoever leads next can.
+        // A leader cannot demote or remove itself. After the transfer, the caller retries on the
+        // new leader.
         if member == self.replica.me() && act != MembershipAct::Promote {
             return match self.hand_over_to_any().await {
                 true => Answer::NotLeader,
@@ -139,15 +145,17 @@ impl MemberService {
             MembershipAct::Demote => Change::Demote { node: node.clone() },
             MembershipAct::Remove => Change::Remove {
                 node: node.clone(),
-                // The leader's own evidence overwrites it on the way into the log.
+                // The leader overwrites this from its health samples when it proposes the command.
                 reachable: false,
             },
         };
-        // The cluster's own chores, a promotion above all, are over soon; nobody need be refused for them.
+        // Automatic changes such as promotions finish quickly, so wait briefly instead of rejecting
+        // the request.
         let Ok(_one) = timeout(TURN_TIMEOUT, self.changing.lock()).await else {
             return Answer::Known(Err(WriteError::Refused(Refusal::MembershipChanging)));
         };
-        // What the state alone says against it comes first, and from the log.
+        // If the state machine would reject the change, propose it anyway, so that its rejection
+        // takes precedence over the quorum check.
         if open_membership::check(&self.replica.state(), &change).is_ok()
             && let Err(refusal) = leaves_quorum(&self.replica.consensus(), act, member)
         {
@@ -157,6 +165,7 @@ impl MemberService {
         Answer::Known(self.announced(by, change, member, None).await)
     }
 
+    /// Transfers leadership to the most up-to-date other voter, and returns whether that succeeded.
     async fn hand_over_to_any(&self) -> bool {
         let view = self.replica.consensus();
         let targets = view
@@ -175,7 +184,8 @@ impl MemberService {
             .is_ok()
     }
 
-    /// One change from its announcement to its end. `seat` is what an added member is known by.
+    /// Opens, performs and closes one membership change. `raft_node` describes the member for
+    /// `Change::Add`.
     async fn announced(
         &self,
         (actor, reason): (Principal, Option<String>),
@@ -204,7 +214,7 @@ impl MemberService {
         };
         let ended = match done {
             Ok(()) => true,
-            // It may still come to pass; whoever leads then ends the change as it came out.
+            // The change can still take effect. The leader closes it later with the actual outcome.
             Err(MembershipError::Unknown) => {
                 return Err(WriteError::OutcomeUnknown);
             }
@@ -231,7 +241,8 @@ impl MemberService {
         }
     }
 
-    /// A leader cannot take its own vote: it hands over first, and whoever leads then does this.
+    /// Leaves a joint configuration. If that would remove this leader's vote, transfers leadership
+    /// instead, and the next leader completes the change.
     async fn finish(&self, retain: bool, leaves: Option<MemberId>) -> Result<Reply, WriteError> {
         if leaves == Some(self.replica.me()) {
             self.hand_over_to_any().await;
@@ -247,13 +258,14 @@ impl MemberService {
         }
     }
 
+    /// Writes on this member as the leader, without forwarding or retrying.
     pub(super) async fn put(&self, call: Call) -> Result<Reply, WriteError> {
         let deadline = Instant::now() + self.replica.timeouts().write;
         let written = self.replica.write_here(&call, deadline).await?;
         Ok(written.reply)
     }
 
-    /// Once this host has moved, until the log knows.
+    /// Proposes this host's configured addresses if they differ from those in the cluster state.
     async fn tell_addresses(&self) {
         let Some(now) = self.local_host.addresses() else {
             return;
@@ -278,7 +290,7 @@ impl MemberService {
         }
     }
 
-    /// One look at what must happen without being asked for, and one step of it.
+    /// On the leader, performs the next automatic membership operation, if there is one.
     async fn tidy(&self) {
         if !self.leads() {
             return;
@@ -327,7 +339,8 @@ impl MemberService {
     }
 }
 
-/// Does the leader's chores of membership until `stop` changes.
+/// Maintains the membership until `stop` changes. The leader performs the automatic changes, and
+/// every member keeps its addresses and certificates up to date.
 pub async fn keep(member_service: Arc<MemberService>, mut stop: watch::Receiver<bool>) {
     let mut in_vain: Option<(Instant, String)> = None;
     loop {
@@ -348,14 +361,16 @@ pub async fn keep(member_service: Arc<MemberService>, mut stop: watch::Receiver<
         }
         tokio::select! {
             _ = stop.changed() => return,
-            // How far a learner has caught up changes without an event.
+            // Poll, because a learner's replication progress produces no event.
             () = sleep(LOOK_EVERY) => {}
         }
     }
 }
 
-/// A change is in force before it is committed: one that asks for voters who are away could not even be taken back.
-/// Says nothing of a group that has no quorum as it is.
+/// Rejects a change after which too few voters would be reachable for a quorum.
+///
+/// A Raft configuration takes effect before it is committed, so such a change could not even be
+/// undone. The check passes if the group already lacks a quorum.
 fn leaves_quorum(
     consensus: &ConsensusView,
     act: MembershipAct,
@@ -379,6 +394,7 @@ fn leaves_quorum(
     })
 }
 
+/// Returns the automatic operation to perform next. Unfinished changes come first.
 fn chore(state: &State, consensus: &ConsensusView) -> Option<Chore> {
     if consensus.membership_changing {
         return state.head.membership.joint.then(|| half_done(state));
@@ -446,7 +462,8 @@ fn came_to_pass(state: &State, consensus: &ConsensusView, change: &Change) -> bo
     }
 }
 
-/// The next learner to get a vote, so that the number of voters grows to the next odd one.
+/// Picks a caught-up learner to promote, if there are enough to reach a larger odd number of
+/// voters.
 fn promotion(state: &State, consensus: &ConsensusView) -> Option<Chore> {
     let ready = |node: &&Node| {
         consensus.learners.contains(&node.member.0)
@@ -470,7 +487,8 @@ fn promotion(state: &State, consensus: &ConsensusView) -> Option<Chore> {
     })
 }
 
-/// The largest odd number up to `count`: an even voter adds a way to lose quorum and none to keep it.
+/// Returns the largest odd number up to `count`, or 0. An even number of voters adds a member that
+/// can fail without tolerating more failures.
 const fn odd_below(count: usize) -> usize {
     if count.is_multiple_of(2) {
         count.saturating_sub(1)

@@ -1,4 +1,7 @@
-//! Begins, samples and observations: what a host tells the leader, and how the leader takes it.
+//! The messages from a host to the leader, with both the sending and the handling side.
+//!
+//! A host sends permit requests (a permit is a short lease to drain, restart or start the
+//! database), periodic health samples, and observations, which report its progress.
 
 use std::sync::PoisonError;
 use std::time::Duration;
@@ -22,15 +25,16 @@ use crate::fleet::view::Sample;
 use crate::machine::commands::{AcceptPermit, Command};
 use crate::machine::refusal::Refusal;
 
-/// A sample is repeated each second, so a slow one is worth nothing.
+/// Samples are sent every second, so a slower one would already be superseded.
 const SAMPLE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Every host has sent one by then, and whoever asked for a permit still waits.
+/// Long enough for every host to send another sample, and shorter than the timeout of the permit
+/// request.
 const NEXT_SAMPLES: Duration = Duration::from_millis(1_300);
 const LAP: Duration = Duration::from_millis(20);
 
 impl MemberService {
-    /// The leader's word on a permit that the host of member `from` sent: gates of this very moment,
-    /// then the log.
+    /// Handles a permit request from the member `from`. The leader runs the safety checks against
+    /// its current samples, and then commits the permit.
     pub async fn permit(&self, from: MemberId, ask: PermitRequest) -> PermitAnswer {
         let term = self.replica.opened_term().ok_or(Unavailable::NoLeader)?;
         let PermitRequest { node, permit } = ask;
@@ -57,8 +61,11 @@ impl MemberService {
         proposed.map(drop)
     }
 
-    /// Waits for the next samples where something was invalidated since the last. What is invalidated meanwhile is not
-    /// waited for: on a busy cluster that would never end.
+    /// Waits until the other members' samples show that they have applied the cache invalidations
+    /// so far, so that the node's clients do not read stale values from them.
+    ///
+    /// Invalidations that arrive during the wait are ignored. Otherwise the wait would never end on
+    /// a busy cluster.
     async fn cache_barrier(&self, node: &NodeName) -> Result<(), Refusal> {
         let owed = self.replica.state().head.invalidated;
         let end = Instant::now() + NEXT_SAMPLES;
@@ -75,7 +82,8 @@ impl MemberService {
         }
     }
 
-    /// Sends this host's permit to whoever leads, once; the host makes a new attempt if it must.
+    /// Sends this host's permit request to the leader once. The host agent is responsible for
+    /// retrying.
     pub async fn ask_permit(&self, ask: PermitRequest) -> PermitAnswer {
         let view = self.replica.consensus();
         match view.leader {
@@ -89,7 +97,8 @@ impl MemberService {
         }
     }
 
-    /// Takes the sample of the host of member `from`, if this member leads.
+    /// Records a health sample if this member is the leader and the sample is for the sender's own
+    /// node.
     pub fn sample(&self, from: MemberId, ask: SampleAsk) -> SampleAnswer {
         let view = self.replica.consensus();
         let leads = view.leader == Some(view.id);
@@ -110,11 +119,13 @@ impl MemberService {
         }
     }
 
-    /// Sends this host's sample to whoever leads. What comes back says whether the cluster can commit.
+    /// Sends this host's health sample to the leader. The response shows whether the cluster can
+    /// still commit.
     pub async fn send_sample(&self, node: NodeName, sample: Sample) {
         let said = Some((Instant::now(), sample.clone()));
         *self.said.lock().unwrap_or_else(PoisonError::into_inner) = said;
-        // It learns nothing of what the log wants of this host. Heard, it would be given a slot, and keep it for ever.
+        // An outdated member never receives its host's intent. If it appeared reachable, the node
+        // could be granted a slot of the disruption budget and never free it.
         if self.replica.is_outdated() {
             return;
         }
@@ -152,7 +163,8 @@ impl MemberService {
         }
     }
 
-    /// Commits what this host observed. It is numbered, so that it may be sent again when the outcome is unknown.
+    /// Commits a report from this host. Reports have sequence numbers, so one can safely be resent
+    /// after an unknown outcome.
     pub async fn observe(&self, observation: Observation) -> Result<(), WriteError> {
         let call = self.replica.own(Command::Observe(observation));
         self.replica.submit(call).await.map(drop)

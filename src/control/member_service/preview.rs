@@ -1,5 +1,8 @@
-//! What executing a specification would meet now: it is created and executed on a copy of the state, and
-//! the leader's own gates are asked. Changes nothing.
+//! Computes a plan preview on the leader, without changing the cluster.
+//!
+//! The plan is created and executed on a copy of the state, and the leader's safety checks (gates)
+//! are evaluated for its first node. Each host then checks whether it can fetch and install the
+//! release.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,11 +34,11 @@ use crate::plans::strategy::{Order, Strategy};
 
 use super::MemberService;
 
-/// Between two looks at who was heard.
+/// How often to check whether every host has sent a health sample.
 const LAP: Duration = Duration::from_millis(50);
 
 impl MemberService {
-    /// The preview, if this member leads.
+    /// Computes the preview if this member is the leader.
     pub async fn previewed(&self, ask: &PreviewAsk) -> PreviewAnswer {
         if !self.leads() {
             return Answer::NotLeader;
@@ -71,8 +74,11 @@ impl MemberService {
         Answer::Known(preview)
     }
 
-    /// What is known now. Who has just begun to lead hears every host within a second or two, and would else say no to
-    /// what nothing speaks against.
+    /// Returns the state and the leader's view, after waiting briefly for hosts that have not yet
+    /// sent a sample in this term.
+    ///
+    /// A new leader receives samples from all hosts within a second or two. Without the wait, it
+    /// would report a healthy cluster as blocked.
     async fn heard(&self) -> (Arc<State>, Arc<ClusterView>) {
         loop {
             let state = self.replica.state();
@@ -88,7 +94,8 @@ impl MemberService {
     }
 }
 
-/// What the state and the evidence tell. What each host finds out for itself comes later.
+/// Computes the parts of a preview that follow from the state and the health samples. The caller
+/// adds the results of the host checks.
 pub fn foreseen(state: &State, view: &ClusterView, spec: &Spec) -> Preview {
     let (state, view) = &at_rest(state, view);
     let mut copy = state.clone();
@@ -176,7 +183,8 @@ fn cautions(
     cautions
 }
 
-/// As it is when no plan has a node in hand: for that another one only waits.
+/// Returns the state and view as if no active plan were updating a node. A new plan only waits for
+/// such updates, so they must not appear to block it.
 fn at_rest(state: &State, view: &ClusterView) -> (State, ClusterView) {
     let (mut state, mut view) = (state.clone(), view.clone());
     let in_hand = |node: &&Node| node.slot.is_some() && state.live_plan_of(&node.name).is_some();
@@ -197,14 +205,16 @@ fn at_rest(state: &State, view: &ClusterView) -> (State, ClusterView) {
     (state, view)
 }
 
-/// Creates and executes it on a state that nobody keeps.
+/// Creates and executes the plan on `state`, which must be a scratch copy.
 fn try_on(state: &mut State, view: &ClusterView, spec: &Spec) -> Tried {
     let mut tried = Tried::default();
-    // Whatever else speaks against it may come from that plan.
+    // Report a conflict with an active plan first, because that plan may be the cause of other
+    // rejections.
     let all = || state.nodes.keys().cloned().collect();
     let names = spec.nodes.clone().unwrap_or_else(all);
     if let Err(refusal) = apart(state, spec.kind(), &spec.strategy, &names) {
-        // But not this: who is about to cancel that plan for this one should know.
+        // An invalid request takes precedence, so that the operator does not cancel the active plan
+        // for one that cannot run.
         let strategy = Strategy {
             allow_drift: true,
             ..spec.strategy.clone().completed()
@@ -213,7 +223,7 @@ fn try_on(state: &mut State, view: &ClusterView, spec: &Spec) -> Tried {
         tried.refused = own.or(Some(refusal));
         return tried;
     }
-    // Whom it waits for afterwards is among the cautions.
+    // Missing approvals are reported as a caution, not as a rejection.
     approvals::waive(state);
     match apply_to(state, view, Command::CreatePlan(spec.clone())) {
         Ok(Reply::Plan { id, .. }) => tried.plan = Some(id),
@@ -256,7 +266,8 @@ struct Tried {
     refused: Option<Refusal>,
 }
 
-/// Zone by zone, or as many at once as may be down.
+/// Groups the nodes into waves, by zone or in batches of `max_unavailable`. Canary nodes get their
+/// own waves.
 fn waves(
     spec: &Spec,
     strategy: &Strategy,

@@ -1,4 +1,5 @@
-//! The faces' calls, answered by this member or by the leader.
+//! Implements the `Service` trait, which the HTTP API calls, for `MemberService`. Each call is
+//! served locally or forwarded to the leader.
 
 use std::collections::BTreeMap;
 use std::future::ready;
@@ -37,13 +38,13 @@ use crate::machine::state::Reply;
 use crate::plans::spec::Spec;
 use crate::releases::repository::Repository;
 
-/// A preview waits for every host's look at the artifact.
+/// Long enough for every host to check the release.
 const PREVIEW_TIMEOUT: Duration = Duration::from_secs(6);
-/// A host that needs longer for a word on itself counts as silent.
+/// A host that takes longer to report its own status is shown as unreachable.
 const OWN_WORD_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl MemberService {
-    /// All that is waited for and all that needs a person, if this member leads.
+    /// On the leader, returns what the cluster is waiting for and what needs an operator.
     pub fn explained(&self) -> ExplainAnswer {
         if !self.leads() {
             return Answer::NotLeader;
@@ -54,7 +55,7 @@ impl MemberService {
         Answer::Known(decision::attention::explain(&state, &view))
     }
 
-    /// What this leader heard of every host.
+    /// On the leader, returns its view of every host.
     pub fn heard_hosts(&self) -> HostsAnswer {
         if !self.leads() {
             return Answer::NotLeader;
@@ -77,7 +78,7 @@ impl MemberService {
         }
     }
 
-    /// What this host says of itself, to whoever asks while nobody leads.
+    /// Returns the local host's status. Other members request it when there is no leader.
     pub fn own_word(&self) -> HostView {
         let said = self.said.lock().unwrap_or_else(PoisonError::into_inner);
         let newest = said.as_ref();
@@ -105,7 +106,7 @@ impl MemberService {
         self.ask_every_host().await
     }
 
-    /// Without a leader each host speaks for itself.
+    /// Asks each host for its own status, which works without a leader.
     async fn ask_every_host(&self) -> BTreeMap<NodeName, HostView> {
         let state = self.replica.state();
         let peers = self.replica.member().peer_client();
@@ -187,7 +188,7 @@ impl Service for MemberService {
     ) -> BoxFuture<'_, Result<Read, trust::Error>> {
         let origins = (from == Source::Origin).then(|| self.replica.origins());
         let wall_ms = match from {
-            // Before any metadata ends.
+            // At time zero, no metadata has expired.
             Source::Roots => 0,
             Source::Origin | Source::Log => self.replica.state().head.clock.wall_ms,
         };
@@ -227,7 +228,8 @@ impl Service for MemberService {
 
     fn consensus(&self) -> Consensus {
         let view = self.replica.consensus();
-        // Consensus goes on naming the last one.
+        // Raft keeps reporting the last leader after contact is lost, so hide it while this member
+        // is isolated.
         let leads = self.replica.commit_age() < ISOLATED_AFTER.as_duration();
         let ids = |ids: std::collections::BTreeSet<u64>| ids.into_iter().map(MemberId).collect();
         Consensus {
@@ -338,7 +340,8 @@ impl Service for MemberService {
     }
 }
 
-/// A question changes nothing, so that its answer was lost leaves no outcome open.
+/// Converts the error of a read-only request. It changes nothing, so a lost response does not leave
+/// an unknown outcome.
 fn unanswered(error: WriteError) -> Unavailable {
     match error {
         WriteError::NotWritten(lost) => lost,

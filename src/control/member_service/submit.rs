@@ -1,4 +1,4 @@
-//! A write that another member carried here: who may carry what.
+//! Authorizes and proposes writes that other members forward to the leader.
 
 use std::time::Duration;
 
@@ -13,7 +13,8 @@ use crate::machine::commands::{Apply, Command};
 use crate::machine::refusal::Refusal;
 
 impl MemberService {
-    /// Appends what member `from` carried here, if this member leads; it is carried no further.
+    /// Proposes a write from the member `from` if this member is the leader. It is never forwarded
+    /// again.
     pub async fn carried(&self, from: MemberId, ask: SubmitAsk) -> SubmitAnswer {
         let SubmitAsk {
             actor,
@@ -38,8 +39,8 @@ impl MemberService {
     }
 }
 
-/// A member speaks for clients that it has authenticated, for its own host and for itself; what only a
-/// leader decides it cannot have carried.
+/// A member may forward commands for clients that it has authenticated, for its own host and for
+/// itself. It may not forward commands that only the leader proposes.
 fn may_carry(from: MemberId, actor: &Principal, command: &Command) -> bool {
     let speaks = match actor {
         Principal::Token { .. } => true,

@@ -1,5 +1,5 @@
-//! Asking another member: one message, one answer, all within a deadline. Whom to ask, and whether to
-//! ask again, is decided by the caller.
+//! Sends a request to another member and waits for the response, with a timeout. The caller chooses
+//! the member and decides whether to retry.
 
 use std::fmt;
 use std::time::Duration;
@@ -15,19 +15,19 @@ use crate::agent::binary::shared::Piece;
 use crate::base::ids::MemberId;
 use crate::control::service::{Unavailable, WriteError};
 
-/// Why there is no answer.
+/// Why a request to another member failed.
 #[derive(Debug)]
 pub enum Unanswered {
-    /// The other member has certainly not acted on it.
+    /// The member certainly did not act on the request, so it is safe to retry.
     NotTaken(String),
-    /// It may have.
+    /// The member may have acted on the request.
     Lost(String),
 }
 
-/// A mebibyte over a slow link.
+/// Long enough to transfer 1 MiB over a slow link.
 const PIECE_WITHIN: Duration = Duration::from_secs(30);
 
-/// Bytes of a binary, or why there are none.
+/// Fetches one chunk of a release from another member.
 pub async fn piece(
     peers: &PeerClient,
     to: MemberId,
@@ -42,7 +42,7 @@ pub async fn piece(
     })
 }
 
-/// Sends `ask` to `to` and reads its answer.
+/// Sends `request` to the member `to` and decodes its response.
 pub async fn ask<A: Serialize, T: DeserializeOwned>(
     peers: &PeerClient,
     to: MemberId,
@@ -77,7 +77,7 @@ async fn post<A: Serialize>(
             PeerError::NoAnswer { .. } => Unanswered::Lost(error.to_string()),
         })?;
     if answer.status() != StatusCode::OK {
-        // Every refusal of the listener comes before the message was acted on.
+        // The server returns an error status only before it has acted on a request.
         let text = String::from_utf8_lossy(answer.body());
         return Err(Unanswered::NotTaken(format!(
             "member {to} returned {}: {text}",

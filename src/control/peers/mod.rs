@@ -1,5 +1,8 @@
-//! What members of a cluster ask each other beside Raft: the messages, the asking side and the answering
-//! side. What an answer says is worked out by the rest of the floor.
+//! Requests between members that are not part of the Raft protocol, such as forwarded writes,
+//! health samples and release downloads.
+//!
+//! They use the same mutual TLS listener as Raft. `wire` defines the messages, `client` sends them,
+//! and `server` dispatches them to `MemberService`.
 
 pub mod client;
 pub mod server;

@@ -1,5 +1,7 @@
-//! The product's routes of the member listener. Who is at the other end is known by its certificate; what
-//! it may do there is decided where the message is acted on.
+//! Dispatches the non-Raft requests on the member listener to `MemberService`.
+//!
+//! A peer is identified by its TLS certificate, and a peer without one can only ask to join. Each
+//! handler does any further authorization.
 
 use std::future::Future;
 use std::sync::{Arc, OnceLock};
@@ -19,16 +21,16 @@ use super::wire;
 use crate::base::ids::MemberId;
 use crate::control::member_service::MemberService;
 
-/// A plan of a thousand nodes is far below it.
+/// The request size limit. A plan of a thousand nodes is far smaller.
 const BODY_MAX: usize = 1 << 20;
-/// A peer that sends its message slower than this is let go.
+/// The time limit for reading a request body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Filled once the member runs; until then a peer is told to come again.
+/// Set once the member has started. Until then, requests get a 503 response.
 pub type Slot = Arc<OnceLock<Arc<MemberService>>>;
 
-/// Answers whatever is not Raft's own, on the runtime that this is called on: what these requests take must not hold
-/// up the heartbeats that arrive at the same listener.
+/// Returns the handler for non-Raft requests. They run on the caller's runtime instead of the Raft
+/// thread, so that they cannot delay the heartbeats on the same listener.
 pub fn handler(slot: Slot) -> Handler {
     let runtime = Handle::current();
     Arc::new(move |from, request| {
@@ -39,9 +41,10 @@ pub fn handler(slot: Slot) -> Handler {
             };
             answer(member_service, from, request).await
         });
-        // An asker who has gone away is answered no further.
+        // Cancel the task if the peer disconnects.
         let answered = AbortOnDropHandle::new(answered);
-        // After a panic it may have been acted on, and this answer is one that the asker cannot read.
+        // After a panic the request may have taken effect. An empty body fails to decode, so the
+        // peer treats the outcome as unknown.
         Box::pin(async move {
             answered
                 .await
@@ -100,7 +103,7 @@ async fn answer(
     }
 }
 
-/// A binary's bytes as they are: written as a message they would take twice the room.
+/// Serves a chunk of a release as a raw body. Encoding it as a message would double its size.
 async fn piece(member_service: &MemberService, body: &[u8]) -> Response<Body> {
     let ask: wire::PieceAsk = match wire::decode(body) {
         Ok(ask) => ask,
@@ -119,6 +122,7 @@ async fn piece(member_service: &MemberService, body: &[u8]) -> Response<Body> {
     response
 }
 
+/// Decodes the request, passes it to the handler, and encodes the response.
 async fn on<A, T, F, W>(body: &[u8], act: F) -> Response<Body>
 where
     A: DeserializeOwned,
@@ -132,8 +136,8 @@ where
     };
     match wire::encode(&act(ask).await) {
         Ok(bytes) => Response::new(full(bytes)),
-        // It was acted on: the asker must not take this for a refusal, so the answer is one it
-        // cannot read.
+        // The request has taken effect, and an error status would tell the peer that it has not. An
+        // empty body makes the peer treat the outcome as unknown.
         Err(error) => {
             tracing::error!(%error, "failed to encode a response to a peer");
             Response::new(full(Vec::new()))

@@ -1,5 +1,7 @@
-//! The messages between members, and their encoding: MessagePack with field names, so that members of
-//! two versions understand each other. No message is acted on here.
+//! The paths and messages of non-Raft requests between members.
+//!
+//! Messages are encoded as MessagePack with field names, so that members of different releases can
+//! communicate.
 
 use std::collections::BTreeMap;
 
@@ -37,17 +39,18 @@ pub const AUTHORITY: &str = "/peer/authority";
 pub const CERTIFY: &str = "/peer/certify";
 pub const REPLACE: &str = "/peer/replace-ca";
 pub const PIECE: &str = "/peer/piece";
-/// Says in the answer to it how large the whole is, where the member has all of it.
+/// The response header with a release's total size, sent with a chunk if the member has the whole
+/// file.
 pub const SIZE: &str = "x-size";
 
-/// A write on its way to the leader.
+/// A write that a follower forwards to the leader.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct SubmitAsk {
     pub actor: Principal,
     pub reason: Option<String>,
     pub request: Option<RequestKey>,
     pub command: Command,
-    /// The asker waits no longer.
+    /// How long the sender will wait for the result.
     pub within_ms: u64,
 }
 
@@ -60,16 +63,19 @@ pub struct Written {
     pub reply: Reply,
 }
 
-/// A host asks whether it may begin.
+/// A host's request for a permit, the short lease that it needs to drain, restart or start its
+/// database.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct PermitRequest {
     pub node: NodeName,
     pub permit: Permit,
 }
 
-/// It lies committed. Refused: a gate is shut at this moment, or the log does not admit it.
+/// `Ok` once the permit is committed. It is rejected if a safety check fails on the leader, or if
+/// the state machine does not accept it.
 pub type PermitAnswer = Result<(), WriteError>;
 
+/// A host's periodic health sample, sent to the leader.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct SampleAsk {
     pub node: NodeName,
@@ -77,25 +83,26 @@ pub struct SampleAsk {
     /// The cluster versions that this host's daemon supports.
     #[serde(default)]
     pub supports: Option<version::Supported>,
-    /// This member's wall clock as it sent this; older daemons do not say.
+    /// The sender's wall clock when it sent the sample. Older daemons omit it.
     #[serde(default)]
     pub wall_ms: Option<u64>,
-    /// How far this host has followed a replacement of the cluster's CA.
+    /// The last step of a CA rotation that this host has completed.
     #[serde(default)]
     pub replaced: Option<Step>,
-    /// The newest entry that this member has applied.
+    /// The index of the last entry that the sender has applied.
     #[serde(default)]
     pub applied: Option<u64>,
 }
 
-/// What a host learns from the leader that took its sample: whether a majority stood behind it lately.
+/// Tells a host whether its sample reached the leader, and when a majority last acknowledged that
+/// leader.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SampleAnswer {
     pub leads: bool,
     pub quorum_ack_age_ms: Option<u64>,
 }
 
-/// The leader's answer to whoever wants to know something that only it knows.
+/// The response to a request that only the leader can serve.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Answer<T> {
     Known(T),
@@ -111,30 +118,32 @@ pub struct PreviewAsk {
     pub spec: Spec,
 }
 
-/// One host looks at the artifact and at its own disk.
+/// Asks a host whether it can fetch and install a release, for a plan preview.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct HostCheckRequest {
     pub url: String,
     pub sha256: Digest,
 }
 
-/// What one host found: the parts of [`PreviewNode`] that only it can know.
+/// The result of a host check: the parts of a `PreviewNode` that only that host knows.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostCheck {
     pub disk_free_bytes: Option<u64>,
-    /// Why the release cannot be put in place there.
+    /// Why the release cannot be installed on the host.
     pub unfit: Option<String>,
-    /// Its size, where its origin tells it.
+    /// The release's size if its origin reports one, or the error from asking. `None` if the origin
+    /// was not asked.
     pub artifact: Option<Result<Option<u64>, String>>,
-    /// Its size, if this host has it already: the others take it from there.
+    /// The release's size, if the host already has it. Other hosts can then fetch it from this one.
     pub has_bytes: Option<u64>,
-    /// What `doctor` would say there.
+    /// The problems that `doctor` finds on the host.
     #[serde(default)]
     pub wrong: Vec<String>,
 }
 
 impl HostCheck {
-    /// `lies_bytes`: what some host has needs no origin.
+    /// Copies the result into `node`. `stored_bytes` is the release's size if any host already has
+    /// it, in which case the origin is not needed and its errors are ignored.
     pub fn put_into(self, lies_bytes: Option<u64>, node: &mut PreviewNode) {
         node.disk_free_bytes = self.disk_free_bytes;
         let origin = match lies_bytes {
@@ -149,14 +158,15 @@ impl HostCheck {
     }
 }
 
-/// Bytes of a binary that this member has or is getting, from `offset` on. They are the answer's body.
+/// Requests a chunk of a release that the member has or is downloading, starting at `offset`. The
+/// response body is the raw bytes.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct PieceAsk {
     pub sha256: Digest,
     pub offset: u64,
 }
 
-/// A change of leader or of membership, done by the leader.
+/// Asks the leader to transfer leadership or change the membership.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct SteerAsk {
     pub actor: Principal,
@@ -172,7 +182,8 @@ pub enum Steer {
 
 pub type SteerAnswer = Answer<Result<Reply, WriteError>>;
 
-/// A host asks to join: what the log should know of it, and a signing request for its key.
+/// A request to join the cluster: the new node's details, and a certificate signing request for its
+/// key.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct JoinAsk {
     pub joiner: JoinCluster,
@@ -190,33 +201,37 @@ pub enum JoinAnswer {
     OwnedByOther,
     Admitted(Admitted),
     NotAdmitted(WriteError),
-    /// This member does not hold the CA's key, and could not reach the one that does.
+    /// The member does not have the CA key, and could not reach a member that does.
     NoAuthority(String),
 }
 
-/// A member wants a certificate of the new CA for the key that it has.
+/// Asks a voter to sign a certificate for the sender's existing key. `authority` is the fingerprint
+/// of the CA to sign with.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct CertifyAsk {
     pub authority: Digest,
     pub csr_pem: String,
 }
 
-/// `None`: the member that was asked cannot sign for that CA, or does not know the asker by that key.
+/// The certificate in PEM. `None` if the member cannot sign for that CA, or the key is not the
+/// sender's registered key.
 pub type CertifyAnswer = Option<String>;
 
-/// An administrator replaces the cluster's CA. It may hold a key: nothing prints it.
+/// Asks the leader to start a CA rotation. It can contain a private key, so it does not implement
+/// `Debug`.
 #[derive(Serialize, Deserialize)]
 pub struct ReplaceAsk {
     pub actor: Principal,
     pub reason: Option<String>,
-    /// Certificate and key of a CA that somebody has already.
+    /// The certificate and key of an existing CA to use, in PEM.
     pub given: Option<(String, String)>,
 }
 
-/// The newest CA's certificate and key. `None`: the asker does not vote, or this member has none either.
+/// The newest CA's certificate and key. `None` if the sender is not a voter, or the member does not
+/// have the key.
 pub type AuthorityAnswer = Option<(String, String)>;
 
-/// All that a new member needs to start.
+/// The identity and certificates that a new member needs to start.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Admitted {
     pub cluster: String,
