@@ -1,4 +1,29 @@
-//! `apply`: the clock, the term, the request key, then dispatch. What a command does is in `commands`.
+//! Applies committed Raft entries to the cluster state. Every member runs this code for every
+//! entry.
+//!
+//! ```text
+//! committed entry
+//!       |
+//! advance the clocks, enter the entry's term
+//!       |
+//! look up the idempotency key --- known, or no room ---> stored reply or refusal
+//!       |
+//! check for a quorum loss (gap since the previous entry)
+//!       |
+//! check the token, term, cluster version and write fence --- refused ---+
+//!       |                                                               |
+//! check the proposer, run the command (`commands`) --------- refused ---+
+//!       |                                                               |
+//! `settle`: derive the consequences                      if the error is internal,
+//!       |                                                pause the active plans
+//! store the reply under the idempotency key                             |
+//!       |                                                               |
+//! link the facts into the journal's hash chain <------------------------+
+//!       |
+//! `Outcome`
+//! ```
+//!
+//! A fact is an audit event for the journal. A `Refusal` is the rejection of a command.
 
 use super::commands::{Apply, Class, Command, Who, replace_admin};
 use super::edges::move_plan;
@@ -16,14 +41,15 @@ use crate::journal::fact::Fact;
 use crate::journal::record::Record;
 use crate::plans::progress::WrongEdge;
 
-/// What applying one entry gave.
+/// The result of applying one entry, and the journal records that it produced.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Outcome {
     pub result: Result<Reply, Refusal>,
     pub facts: Vec<Record>,
 }
 
-/// What a command works with besides the state.
+/// The log position, actor and reason of the entry being applied. Commands push their journal facts
+/// onto `facts`.
 pub struct Context<'a> {
     pub position: Position,
     pub actor: &'a Principal,
@@ -31,8 +57,11 @@ pub struct Context<'a> {
     pub facts: Vec<Fact>,
 }
 
-/// Applies one submission: a reply or a refusal, and the facts it recorded. A refusal changes nothing
-/// but the clock, and what the silence before the entry tells.
+/// Applies one submission, and returns its reply or refusal with the journal records.
+///
+/// A refused command changes nothing itself. Its entry still advances the clocks and the term, and
+/// the gap before it can still count as a quorum loss. An internal error also pauses the active
+/// plans.
 pub fn apply(state: &mut State, position: Position, submission: &Submission) -> Outcome {
     let Submission {
         elapsed_ms,
@@ -43,7 +72,8 @@ pub fn apply(state: &mut State, position: Position, submission: &Submission) -> 
         request,
         command,
     } = submission;
-    // As the entry before left it: from there on a tick was due each second.
+    // Read this before the entry changes anything: it shows whether ticks were due every second
+    // during the gap.
     let awaited = state.waits_for_run();
     state.head.clock.run_ms += (*elapsed_ms)
         .min(run_ms.unwrap_or(RUN_STEP_MAX.0))
@@ -67,8 +97,9 @@ pub fn apply(state: &mut State, position: Position, submission: &Submission) -> 
         }
     }
     let silence = match awaited && state.head.term.opened {
-        // The leader had applied nothing for that long when it made this entry, though ticks were due: it was frozen
-        // together with the others, and may lose its term before its next tick tells of it.
+        // Ticks were due, but the leader had applied nothing for `elapsed_ms` when it created this
+        // entry. It may have been frozen with the other members, and could lose its term before its
+        // next tick reports the outage.
         true => {
             let what = state.stored_text().leader_stalled();
             judge_gap(state, &mut context, *elapsed_ms, &what)
@@ -95,13 +126,14 @@ pub fn apply(state: &mut State, position: Position, submission: &Submission) -> 
     Outcome { result, facts }
 }
 
-/// The empty entry with which consensus opens a term.
+/// Applies the empty entry that Raft appends at the start of a term.
 pub fn apply_first_of_term(state: &mut State, position: Position) {
     enter_term(state, position);
     state.head.applied = position.index;
 }
 
-/// A new configuration of the group.
+/// Applies a Raft configuration entry. A completed change to the set of members starts a new
+/// identity epoch.
 pub fn apply_membership(
     state: &mut State,
     position: Position,
@@ -136,6 +168,7 @@ pub fn apply_membership(
     record(state, context, None)
 }
 
+/// Records the applied index, and resets the per-term state if the entry belongs to a new term.
 fn enter_term(state: &mut State, position: Position) {
     state.head.applied = position.index;
     if position.term > state.head.term.number {
@@ -147,8 +180,10 @@ fn enter_term(state: &mut State, position: Position) {
     }
 }
 
-/// The member that let it in may not have applied the revocation yet. An administrator who is replaced would make herself
-/// a new token in that moment.
+/// Rejects a command from a revoked token.
+///
+/// The member that accepted the request may not have applied the revocation yet. Without this
+/// check, an administrator who has just been replaced could use that delay to create a new token.
 fn check_token(state: &State, actor: &Principal) -> Result<(), Refusal> {
     match actor {
         Principal::Token { id, .. } if state.tokens.get(id).is_some_and(|token| token.revoked) => {
@@ -158,6 +193,11 @@ fn check_token(state: &State, actor: &Principal) -> Result<(), Refusal> {
     }
 }
 
+/// Runs the checks that all commands share.
+///
+/// The cluster version check keeps a command from taking effect while some member may not support
+/// it. The write fence keeps the state from changing while the members hash it for a state snapshot
+/// (I19).
 fn admit(state: &State, reason: Option<&str>, command: &Command) -> Result<(), Refusal> {
     if reason.is_some_and(|reason| reason.chars().count() > REASON_LENGTH_MAX) {
         return Err(Refusal::ReasonTooLong {
@@ -183,7 +223,10 @@ fn admit(state: &State, reason: Option<&str>, command: &Command) -> Result<(), R
     }
 }
 
-/// An impossible state stops plans, never members.
+/// Handles an inconsistent state by recording an alarm and pausing every active plan.
+///
+/// The member keeps running. All members reach the same inconsistency, so exiting would stop every
+/// daemon at once.
 fn alarm(state: &mut State, context: &mut Context<'_>, detail: &str) {
     context.facts.clear();
     context.facts.push(Fact::Alarm {
@@ -191,7 +234,7 @@ fn alarm(state: &mut State, context: &mut Context<'_>, detail: &str) {
     });
     let text = state.stored_text();
     for id in state.live_plan_ids() {
-        // One that is paused already stays so.
+        // This fails only for a plan that is already paused.
         let _ = move_plan(state, context, id, |plan| {
             plan.pause(false)?;
             plan.detail = Some(text.alarm(detail));
@@ -200,6 +243,7 @@ fn alarm(state: &mut State, context: &mut Context<'_>, detail: &str) {
     }
 }
 
+/// Turns the entry's facts into journal records, and links each one into the hash chain.
 fn record(state: &mut State, context: Context<'_>, host: Option<&NodeName>) -> Vec<Record> {
     if context.facts.is_empty() {
         return Vec::new();
@@ -229,7 +273,8 @@ fn record(state: &mut State, context: Context<'_>, host: Option<&NodeName>) -> V
 }
 
 impl From<WrongEdge> for Refusal {
-    /// A handler that reaches an impossible edge has judged wrongly before.
+    /// A command must check a node's status before it changes it, so an invalid transition is a
+    /// bug.
     fn from(edge: WrongEdge) -> Self {
         Self::Internal {
             detail: format!("node is {}, event {}", edge.from, edge.event),

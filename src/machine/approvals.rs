@@ -1,4 +1,8 @@
-//! Whose yes a plan has, and whether that is enough to begin it. The way back needs nobody's.
+//! Counts a plan's approvals and checks that it has enough to start (I16).
+//!
+//! The cluster settings require a number of approvals. A scope (a named group of nodes) can also
+//! require specific approvers. Only updates need approval, so a rollback never waits for an
+//! approver.
 
 use std::collections::BTreeSet;
 
@@ -10,19 +14,20 @@ use crate::plans::approval::Approval;
 use crate::plans::plan::Plan;
 use crate::scopes::Scope;
 
-/// How many people must say yes to an update that somebody else made.
+/// Returns the number of approvals that the cluster settings require, not counting the plan's
+/// creator.
 pub fn needed(state: &State) -> usize {
     let cluster = state.head.cluster.as_ref();
     cluster.map_or(0, |cluster| cluster.settings.approvals)
 }
 
-/// Whether anybody must say yes to what is rolled, somewhere in the cluster.
+/// Returns whether the cluster settings or any scope require approvals.
 pub fn are_asked_for(state: &State) -> bool {
     let mut scopes = state.scopes.values();
     needed(state) > 0 || scopes.any(|scope| !scope.approvers.is_empty())
 }
 
-/// Those who approve in the scopes that this plan touches.
+/// Returns the token IDs of the approvers of every scope that contains one of the plan's nodes.
 pub fn participants(state: &State, plan: &Plan) -> BTreeSet<String> {
     let is_touched = |scope: &&Scope| {
         let names = plan.asked_nodes.as_ref();
@@ -32,7 +37,8 @@ pub fn participants(state: &State, plan: &Plan) -> BTreeSet<String> {
     touched.flat_map(|scope| scope.approvers.clone()).collect()
 }
 
-/// Participants whose yes it does not have. Whoever made it wants it.
+/// Returns the scope approvers who have not approved the plan. Its creator is not required to
+/// approve it.
 pub fn missing(state: &State, plan: &Plan) -> Vec<String> {
     if !plan.is_update() {
         return Vec::new();
@@ -44,7 +50,8 @@ pub fn missing(state: &State, plan: &Plan) -> Vec<String> {
     all
 }
 
-/// How many it must have in all. What brings no release has nothing to approve.
+/// Returns the total number of approvals that the plan needs. A plan that is not an update needs
+/// none.
 pub fn needed_for(state: &State, plan: &Plan) -> usize {
     if !plan.is_update() {
         return 0;
@@ -53,7 +60,10 @@ pub fn needed_for(state: &State, plan: &Plan) -> usize {
     needed(state).max(given + missing(state, plan).len())
 }
 
-/// That those who approve it are others than whoever makes it.
+/// If approvals are required, checks that a plan's creator authenticated with a token.
+///
+/// Otherwise an approver could create a plan from a host without a token, and then approve their
+/// own plan.
 pub fn check_maker(state: &State, maker: &Principal) -> Result<(), Refusal> {
     match maker {
         Principal::Token { .. } => Ok(()),
@@ -62,7 +72,7 @@ pub fn check_maker(state: &State, maker: &Principal) -> Result<(), Refusal> {
     }
 }
 
-/// People who could approve something now. One key is one person.
+/// Counts the approvers who have a valid token. Tokens that share a key count as one approver.
 pub fn approvers(state: &State) -> usize {
     let now = state.head.clock.wall_ms;
     let good = state.tokens.values().filter(|token| token.is_valid_at(now));
@@ -70,7 +80,8 @@ pub fn approvers(state: &State) -> usize {
     keys.len()
 }
 
-/// Those that count now: of this revision, not too old, and by tokens that are still good and have the same key.
+/// Returns the approvals that still count. Each is for the current revision, has not expired, and
+/// comes from a token that is still valid and has the same key.
 pub fn given<'a>(state: &'a State, plan: &'a Plan) -> impl Iterator<Item = &'a Approval> {
     let now = state.head.clock.wall_ms;
     plan.approvals.iter().filter(move |approval| {
@@ -84,6 +95,8 @@ pub fn given<'a>(state: &'a State, plan: &'a Plan) -> impl Iterator<Item = &'a A
     })
 }
 
+/// Returns an error unless the plan has enough valid approvals, including those of all its scope
+/// approvers.
 pub fn check(state: &State, plan: &Plan) -> Result<(), Refusal> {
     let (needed, missing) = (needed_for(state, plan), missing(state, plan));
     let by = given(state, plan);
@@ -99,7 +112,8 @@ pub fn check(state: &State, plan: &Plan) -> Result<(), Refusal> {
     }
 }
 
-/// On a copy of the state, for seeing what a plan meets once everybody has said yes.
+/// Removes all approval requirements. Use it only on a copy of the state, to preview a plan as if
+/// it were approved.
 pub fn waive(state: &mut State) {
     if let Some(cluster) = &mut state.head.cluster {
         cluster.settings.approvals = 0;

@@ -1,4 +1,5 @@
-//! What must always hold of the state alone. Run after every apply in tests, and when an image is loaded.
+//! Consistency checks that need only the cluster state. Tests run them after applying an entry or
+//! loading a state.
 
 use std::fmt;
 
@@ -9,40 +10,28 @@ use crate::plans::progress;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Violation {
-    /// Two plans are live and have this node in common.
+    /// Two active plans share a node.
     PlansMeet {
         first: PlanId,
         second: PlanId,
         node: NodeName,
     },
-    /// A plan that is not final is missing among those that each entry looks at.
-    PlanOverlooked {
-        plan: PlanId,
-    },
-    /// More nodes that served when taken hold slots than the live plan allows.
-    OverBudget {
-        held: usize,
-        allowed: usize,
-    },
-    /// An unanswered take without a slot.
-    GrantWithoutSlot {
-        node: NodeName,
-    },
-    /// The intent's generation is not the node's.
-    GenerationApart {
-        node: NodeName,
-    },
-    /// A permit of a generation that was never given.
-    PermitFromNowhere {
-        node: NodeName,
-    },
-    CompletedMixed {
-        plan: PlanId,
-        node: NodeName,
-    },
-    PausedBackWithoutTurn {
-        plan: PlanId,
-    },
+    /// A plan that has not ended is missing from the table's index of open plans, so `settle` would
+    /// never visit it.
+    PlanOverlooked { plan: PlanId },
+    /// More nodes that were healthy when granted hold slots than any active plan's
+    /// `max_unavailable` allows.
+    OverBudget { held: usize, allowed: usize },
+    /// A node has an unfinished intent that disrupts its database, but holds no slot.
+    GrantWithoutSlot { node: NodeName },
+    /// The generation of a node's intent differs from the node's generation.
+    GenerationApart { node: NodeName },
+    /// A node holds a permit for a generation that it has not reached.
+    PermitFromNowhere { node: NodeName },
+    /// A completed plan has a node that is not updated.
+    CompletedMixed { plan: PlanId, node: NodeName },
+    /// A plan is rolling back, or is paused during a rollback, but records no rollback cause.
+    PausedBackWithoutTurn { plan: PlanId },
 }
 
 impl fmt::Display for Violation {
@@ -51,6 +40,7 @@ impl fmt::Display for Violation {
     }
 }
 
+/// Returns every violation in the state.
 pub fn check(state: &State) -> Vec<Violation> {
     let mut found = Vec::new();
     live(state, &mut found);
@@ -103,7 +93,8 @@ fn live(state: &State, found: &mut Vec<Violation>) {
             }
         }
     }
-    // One that began later may allow fewer than are out already.
+    // Use the largest budget, because a plan that started later may allow fewer slots than are
+    // already held.
     let widest = live().max_by_key(|plan| plan.strategy.max_unavailable);
     let Some(plan) = widest else { return };
     let served =

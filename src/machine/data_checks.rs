@@ -60,10 +60,11 @@ pub fn record(
     })
 }
 
-/// Whether a plan with data checks has not taken any node yet. A refusal then simply fails it.
+/// Returns whether a plan with data checks has not granted any node yet. A failed check then fails
+/// the plan without a rollback.
 ///
-/// A node that is out of rotation since an earlier plan holds a slot, which makes it look taken.
-/// Rolling it back would be the very restart that the checks refused.
+/// A node that an earlier plan left out of rotation holds a slot, so it appears to be in progress.
+/// Rolling it back would cause the very restart that the data checks rejected.
 pub fn is_only_staging(plan: &Plan) -> bool {
     let is_taken = |node: &Progress| {
         node.permitted

@@ -1,4 +1,7 @@
-//! The two ways a plan's picture changes, each with its fact, and the refusals of what cannot change.
+//! Status transitions of plans and their nodes, shared by the commands and `settle`.
+//!
+//! `transition_node` and `transition_plan` change a status and record the matching journal fact.
+//! The helpers at the end build the refusals for invalid transitions and stale decisions.
 
 use crate::base::failure::Class;
 use crate::base::ids::{Generation, NodeName, PlanId};
@@ -13,7 +16,7 @@ use crate::plans::plan::{Plan, Scope, Turn, WrongStatus};
 use crate::plans::progress::{Progress, Status, WrongEdge};
 use crate::plans::spec::Kind;
 
-/// A node's progress within a plan.
+/// Returns a node's progress within a plan.
 pub fn progress<'a>(
     state: &'a State,
     plan: PlanId,
@@ -26,7 +29,7 @@ pub fn progress<'a>(
     })
 }
 
-/// Moves a node along an edge of its status machine.
+/// Applies a transition to a node's status, and records a journal fact if the status changed.
 pub fn move_node(
     state: &mut State,
     context: &mut Context<'_>,
@@ -69,7 +72,7 @@ pub fn move_node(
     Ok(())
 }
 
-/// Moves a plan along an edge of its status machine.
+/// Applies a transition to a plan, and records a journal fact if its status changed.
 pub fn move_plan(
     state: &mut State,
     context: &mut Context<'_>,
@@ -105,7 +108,10 @@ pub fn move_plan(
     Ok(())
 }
 
-/// Nodes go back without anybody's word. Where that gives up what clients wrote, or cannot be done, the plan waits for a person.
+/// Starts an automatic rollback.
+///
+/// Pauses the plan instead if it is past its point of no return, where the old binary may be unable
+/// to read the data (I21), or if the rollback would discard client writes (I18).
 pub fn turn_by_itself(
     state: &mut State,
     context: &mut Context<'_>,
@@ -134,7 +140,8 @@ pub fn turn_by_itself(
     })
 }
 
-/// A person has a live plan go back as a whole: because a node failed, where one has.
+/// Starts a rollback of all nodes of an active plan, at an operator's request. If a node has
+/// failed, that failure is recorded as the cause.
 pub fn turn_by_hand(
     state: &mut State,
     context: &mut Context<'_>,
@@ -161,7 +168,7 @@ pub fn turn_by_hand(
     })
 }
 
-/// A failed update is rolled back; a failed rollback needs a person.
+/// Marks a node as `Failed`, or as `NeedsOperator` if it was being rolled back.
 pub fn fail(
     state: &mut State,
     context: &mut Context<'_>,
@@ -186,7 +193,8 @@ pub fn fail(
     }
 }
 
-/// What an operator changed makes every decision resting on the plan before it void.
+/// Increments the plan's revision after an operator changed it. This invalidates the grants that
+/// the leader decided before the change.
 pub fn operator_changed(state: &mut State, id: PlanId) -> Result<Reply, Refusal> {
     let plan = state.plan_mut(id)?;
     plan.revision += 1;
@@ -196,6 +204,8 @@ pub fn operator_changed(state: &mut State, id: PlanId) -> Result<Reply, Refusal>
     })
 }
 
+/// Rejects a leader's decision as stale unless the plan is still active and the node is still at
+/// generation `after`.
 pub fn still_so(
     state: &State,
     plan: PlanId,

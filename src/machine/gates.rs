@@ -1,6 +1,12 @@
-//! The gates of a grant that rest on replicated state and on recorded evidence. `decide` asks them before it
-//! proposes, applying the grant asks them again, and a permit asks the one that may have shut since: one function a
-//! gate, so that leader and log cannot come to think differently. What only the leader sees is in `decision::gates`.
+//! The safety checks (gates) for a grant that depend only on replicated state and on the health
+//! samples recorded in the grant.
+//!
+//! A grant lets a plan disrupt one node, and gives that node a slot: one unit of the
+//! `max_unavailable` budget. The leader runs these checks before it proposes a grant, and every
+//! member runs them again when it applies the grant. The leader repeats `databases` before a
+//! permit. All callers share these functions, so they cannot disagree.
+//!
+//! The checks that only the leader can run are in `decision::gates`.
 
 use crate::base::ids::{MemberId, NodeName};
 use crate::base::shared::in_order;
@@ -15,25 +21,25 @@ use crate::plans::progress::{Progress, Status};
 use crate::plans::spec::Kind;
 use crate::plans::strategy::Order;
 
-/// What the leader knew of every database when it decided. It is recorded in the grant, since no other member could
-/// repeat it.
+/// The health of each database when the leader decided. The grant records it, because no other
+/// member has the samples.
 pub struct Seen<'a>(Vec<(&'a NodeName, bool)>);
 
 impl<'a> Seen<'a> {
-    /// Of each node that was heard, whether it is healthy.
+    /// Takes the health of each node that has a recent sample.
     pub fn new(heard: impl IntoIterator<Item = (&'a NodeName, bool)>) -> Self {
         let mut heard: Vec<_> = heard.into_iter().collect();
         heard.sort_by_key(|(name, _)| *name);
         Self(heard)
     }
 
-    /// `None`: it was not heard, or too long ago.
+    /// Returns `None` if the node has no recent sample.
     pub fn healthy(&self, node: &NodeName) -> Option<bool> {
         let at = self.0.binary_search_by_key(&node, |(name, _)| name).ok()?;
         self.0.get(at).map(|(_, healthy)| *healthy)
     }
 
-    /// As `healthy`, for nodes that are asked in the order of their names.
+    /// Returns a faster form of `healthy` for callers that visit nodes in name order.
     fn in_order(&self) -> impl FnMut(&NodeName) -> Option<bool> {
         in_order(self.0.iter().copied())
     }
@@ -43,7 +49,8 @@ impl<'a> Seen<'a> {
     }
 }
 
-/// Every gate that is shut for updating this node.
+/// Returns every check that blocks the update of this node, except those that an operator has
+/// overridden.
 pub fn for_update(state: &State, seen: &Seen<'_>, plan: &Plan, node: &Node) -> Vec<BlockedGate> {
     let gates = [
         slot(state, plan, node).and_then(|()| canaries(plan, node)),
@@ -58,11 +65,11 @@ pub fn for_update(state: &State, seen: &Seen<'_>, plan: &Plan, node: &Node) -> V
     blocked
 }
 
-/// Every gate that is shut for taking this node back.
+/// Returns every check that blocks the rollback of this node.
 ///
-/// An unhealthy node (`sick`) waits for nothing. Two nodes run a release that crashes an hour after its start: if the
-/// second had to wait until the first is well, and the first were a host that never answers, the second would stay
-/// down for ever although its old binary lies beside it.
+/// An unhealthy node skips these checks. Suppose that a release crashes on two nodes, and the first
+/// host is unreachable. If the second node waited for the first to recover, it would stay down
+/// indefinitely although its old binary is available.
 pub fn for_rollback(
     state: &State,
     seen: &Seen<'_>,
@@ -80,11 +87,12 @@ pub fn for_rollback(
     gates.into_iter().filter_map(Result::err).collect()
 }
 
-/// A free slot, counted over the whole cluster and without the candidate's own.
+/// Requires a free slot, counted across the cluster and excluding the candidate's own.
 ///
-/// The slot is what carries safety. A leader decides to take n2, is frozen, and its entry arrives after another leader
-/// took n3: revision and generation still fit, both hosts ask for their permits in time, and two databases are down.
-/// So the slots are counted when the grant is applied, by every member alike.
+/// This check enforces `max_unavailable` (I2). Suppose that a leader decides to update n2 and
+/// freezes, and its entry commits after a grant for n3. The revision and generation still match,
+/// and both hosts would get their permits, so two databases would go down. Counting the slots when
+/// the grant is applied prevents this.
 fn slot(state: &State, plan: &Plan, candidate: &Node) -> Result<(), BlockedGate> {
     let holders: Vec<&str> = state
         .slots_besides(&candidate.name)
@@ -97,8 +105,10 @@ fn slot(state: &State, plan: &Plan, candidate: &Node) -> Result<(), BlockedGate>
     Err(BlockedGate::new(Gate::Slot, detail))
 }
 
-/// Until a person has seen the canaries there are slots for them alone. A plan pauses only when no node is in hand, and
-/// with two at a time one always would be.
+/// Limits grants to the canary nodes until an operator has confirmed them.
+///
+/// A plan pauses for that confirmation only when no node is in progress. Without this limit, a plan
+/// that updates two nodes at a time would never pause.
 fn canaries(plan: &Plan, candidate: &Node) -> Result<(), BlockedGate> {
     let wanted = plan.strategy.canary as usize;
     if wanted == 0 || plan.canary == Canary::Passed {
@@ -122,12 +132,14 @@ fn canaries(plan: &Plan, candidate: &Node) -> Result<(), BlockedGate> {
     Err(BlockedGate::new(Gate::Slot, detail))
 }
 
-/// Slots and databases are counted over the cluster, so of several live plans the strictest one's numbers count.
+/// Returns the smallest `max_unavailable` of all active plans. Slots are counted across the
+/// cluster, so a larger budget would break the stricter plan's limit.
 fn slots_max(state: &State, plan: &Plan) -> u32 {
     let others = state.live_plans().map(|plan| plan.strategy.max_unavailable);
     others.fold(plan.strategy.max_unavailable, u32::min)
 }
 
+/// Returns the largest `min_available` of all active plans.
 fn databases_needed(state: &State, plan: &Plan) -> usize {
     let nodes = state.nodes.len();
     let others = state
@@ -136,11 +148,11 @@ fn databases_needed(state: &State, plan: &Plan) -> usize {
     others.fold(plan.strategy.min_available_of(nodes), usize::max)
 }
 
-/// A healthy node that goes back has a slot already, or needs a free one like any other.
+/// Requires a healthy node that is rolled back to hold a slot already, or to get a free one.
 ///
-/// A slot that was got for being unhealthy is no place among the healthy ones. n2 crashed and was taken beside n3,
-/// which was in hand; then it recovered. Taken back on that slot as a healthy node, it would be the second one down by
-/// plan where one may be.
+/// A slot that was granted while the node was unhealthy did not count against the budget, so it is
+/// not enough. Suppose that n2 crashes and gets such a slot while n3 is in progress, and then
+/// recovers. Stopping n2 now would make two planned outages where one is allowed.
 fn slot_to_go_back(
     state: &State,
     seen: &Seen<'_>,
@@ -164,8 +176,9 @@ fn slot_to_go_back(
     }
 }
 
-/// True while fewer other nodes than `max` hold a slot as healthy ones: healthy when they got it, or when they
-/// were taken last. A node that got its slot for being unhealthy has no place among them until it is taken so.
+/// Returns whether fewer than `max` other nodes hold a slot that counts against the budget.
+///
+/// A slot counts if its node was healthy when it got the slot, or at its latest grant.
 fn budget_has_room(state: &State, except: &NodeName, max: u32) -> bool {
     let counts = |node: &&Node| {
         let got = node.slot.as_ref().is_some_and(|slot| slot.was_healthy);
@@ -176,11 +189,13 @@ fn budget_has_room(state: &State, except: &NodeName, max: u32) -> bool {
     state.slots_besides(except).filter(counts).count() < max as usize
 }
 
-/// Enough healthy databases in the whole cluster without the candidate and every slot holder.
+/// Requires `min_available` healthy databases in the whole cluster, excluding the candidate and all
+/// slot holders (I1).
 ///
-/// Nodes outside the plan count too, and a slot holder does not, however well it looks: it may be a second away from
-/// its stop. Slots move between decision and entry: a rollback decided while its node held a slot was applied after
-/// that slot was freed, with one healthy database beside it.
+/// Nodes outside the plan count. A slot holder does not, even if it is healthy, because it may stop
+/// at any moment. The count is repeated when the grant is applied, because slots can change after
+/// the decision. Otherwise a rollback that was decided while its node held a slot could be applied
+/// after that slot was freed, and leave too few databases.
 pub fn databases(
     state: &State,
     seen: &Seen<'_>,
@@ -206,11 +221,14 @@ pub fn databases(
     Err(BlockedGate::new(Gate::Databases, detail))
 }
 
-/// Another node that is unhealthy or unknown blocks an update, though enough would serve without it.
+/// Blocks an update while another node is unhealthy or unknown, even if enough databases are
+/// healthy (I3).
 ///
-/// A new leader has heard two of five hosts when it decides. The others are silent to it, not ill, and yet nobody knows
-/// that they serve: unknown is unsafe. A node that an operator skipped does not block, else skipping would help nobody;
-/// and unhealthy nodes of the plan do not wait for one another, since the update may be what heals them.
+/// Unknown counts as unsafe: a new leader may have samples from only two of five hosts, and could
+/// otherwise stop a database during an outage that it cannot see.
+///
+/// Skipped nodes do not block, or skipping would have no effect. Unhealthy nodes of the plan do not
+/// block each other, because the update may be what repairs them.
 fn outsiders(
     state: &State,
     seen: &Seen<'_>,
@@ -235,10 +253,10 @@ fn outsiders(
     Ok(())
 }
 
-/// With zones as waves, every node of an earlier zone is updated before a later one is taken.
+/// In zone order, requires every node of the earlier zones to be updated or skipped.
 ///
-/// The first zone is where a bad release is to show itself: one node of it left behind, and the next zone would run
-/// what that zone has not proven. "Unhealthy first" outranks the order of zones.
+/// This confines a bad release to the first zone: no later zone gets a release before that whole
+/// zone has run it. An unhealthy candidate is exempt, because unhealthy nodes are updated first.
 fn previous_wave(
     state: &State,
     seen: &Seen<'_>,
@@ -262,9 +280,11 @@ fn previous_wave(
     })
 }
 
-/// Nothing is granted while the members change: the majority that the other gates count is about to be another one. Nor is
-/// a node drained whose host has joined and was never started: it would keep its slot until it is. In any other plan a host
-/// has answered before.
+/// Blocks grants during a membership change, because the other checks would count a majority that
+/// is about to change.
+///
+/// Also blocks the drain of a node whose host has joined but whose daemon never started, because it
+/// would hold its slot until then. Other plans stage first, so their hosts have already responded.
 pub fn membership(state: &State, plan: &Plan, node: &Node) -> Result<(), BlockedGate> {
     let membership = &state.head.membership;
     let shut = |detail: String| Err(BlockedGate::new(Gate::Membership, detail));
@@ -277,11 +297,11 @@ pub fn membership(state: &State, plan: &Plan, node: &Node) -> Result<(), Blocked
     Ok(())
 }
 
-/// The leader's own node is taken last, after leadership was handed over.
+/// Blocks the leader's own node until leadership has been transferred (I4).
 ///
-/// Its database's host is the one that decides what comes next. Taken while it leads, a bad binary that takes the host
-/// down with it also takes the decision to roll back. Excused are a cluster in which nobody else could lead and a term
-/// in which the handoff was tried and failed; a node that holds a slot already is finished where it is.
+/// Otherwise a release that takes down its host would also take down the member that must decide to
+/// roll back. The check passes if there is no other voter, if a transfer has failed in this term,
+/// or if the node already holds a slot.
 pub fn handoff(state: &State, leader: Option<MemberId>, node: &Node) -> Result<(), BlockedGate> {
     let leads = leader == Some(node.member);
     let excused = state.head.membership.voters.len() <= 1 || state.head.term.handoff_failed;

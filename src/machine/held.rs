@@ -1,4 +1,7 @@
-//! A person has a plan wait: by a hold, or by the hours that the plan was given.
+//! The checks through which an operator delays a plan: holds and update windows.
+//!
+//! A hold blocks all plans until it is released or expires. A window limits one plan to certain
+//! hours.
 
 use std::cmp::Reverse;
 
@@ -11,7 +14,8 @@ use crate::plans::hold::Hold;
 use crate::plans::plan::Plan;
 use crate::plans::progress::{Progress, Status};
 
-/// What leads back does not wait.
+/// Returns an error if a hold or the plan's window blocks the plan. Rollbacks are exempt, so that
+/// recovery is never delayed.
 pub fn told_to_wait(state: &State, plan: &Plan) -> Result<(), BlockedGate> {
     match plan.leads_back() {
         true => Ok(()),
@@ -19,7 +23,8 @@ pub fn told_to_wait(state: &State, plan: &Plan) -> Result<(), BlockedGate> {
     }
 }
 
-/// A node that is taken must be back when the plan's hours end.
+/// Requires enough time left in the plan's window, so that no node is still out of service when it
+/// closes.
 fn window(state: &State, plan: &Plan) -> Result<(), BlockedGate> {
     let window = plan.strategy.window.as_ref();
     let Some(window) = window.filter(|_| !plan.overridden.contains(&Gate::Window)) else {
@@ -32,7 +37,8 @@ fn window(state: &State, plan: &Plan) -> Result<(), BlockedGate> {
             Status::Pending | Status::Staging | Status::Staged
         )
     };
-    // One that is granted anew waits no more, and still needs its time.
+    // Count at least one node: a node that is granted again is no longer waiting, but still needs
+    // the time.
     let left = plan.nodes.values().filter(waits).count().max(1);
     let began = plan.cost.began_run_ms.is_some();
     let needed = plan.strategy.needs(window, left, began).0;
@@ -48,14 +54,14 @@ fn window(state: &State, plan: &Plan) -> Result<(), BlockedGate> {
     Err(BlockedGate::new(Gate::Window, detail))
 }
 
-/// Holds whose time is not over, by whose they are.
+/// Returns the holds that have not expired, each with the name of its holder.
 pub fn holds(state: &State) -> impl Iterator<Item = (&String, &Hold)> {
     let now = state.head.clock.wall_ms;
     let holds = state.head.holds.iter();
     holds.filter(move |(_, hold)| hold.until_wall_ms > now)
 }
 
-/// Somebody has nothing rolled now. What leads back goes on.
+/// Returns an error while a hold is active. The message describes the hold that expires last.
 pub fn hold(state: &State) -> Result<(), BlockedGate> {
     let mut all: Vec<_> = holds(state).collect();
     all.sort_by_key(|(_, hold)| Reverse(hold.until_wall_ms));

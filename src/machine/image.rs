@@ -1,5 +1,8 @@
-//! State as rows and back. A row is one row of a table, or the head; its value names its fields, so that members of
-//! two versions read each other's. The digest is over all rows.
+//! Converts the cluster state to and from the key-value rows that are stored on disk and in Raft
+//! snapshots.
+//!
+//! A row is one table row or the cluster metadata (`head`). Values are encoded with field names, so
+//! members of different builds can read each other's rows. The state digest covers all rows.
 
 use serde::Deserialize;
 
@@ -10,7 +13,7 @@ use crate::base::version;
 
 const HEAD: &str = "head";
 
-/// The rows that the entries applied since the last call changed.
+/// Returns the rows that changed since the last call. The metadata row is always included.
 pub fn changed(state: &mut State) -> Result<Vec<Change>, String> {
     let mut rows = vec![(HEAD.as_bytes().to_vec(), Some(encode(&state.head)?))];
     for table in state.tables_mut() {
@@ -19,7 +22,7 @@ pub fn changed(state: &mut State) -> Result<Vec<Change>, String> {
     Ok(rows)
 }
 
-/// Every row of the state, in key order.
+/// Returns every row of the state, in key order.
 pub fn all(state: &State) -> Result<Vec<Stored>, String> {
     let mut rows = vec![(HEAD.as_bytes().to_vec(), encode(&state.head)?)];
     for table in state.tables() {
@@ -29,12 +32,14 @@ pub fn all(state: &State) -> Result<Vec<Stored>, String> {
     Ok(rows)
 }
 
-/// The state that these rows hold. A store of a cluster version that this daemon does not support is an error, and so
-/// is a kind of row that it does not know, and a row under another's key, which nobody would ever write over.
+/// Rebuilds the state from its rows.
+///
+/// Fails if this daemon does not support the cluster version or does not know a row's kind. Also
+/// fails if a row is stored under the wrong key, because later writes would never replace that row.
 pub fn restore(rows: impl Iterator<Item = Stored>) -> Result<State, String> {
     let mut rows: Vec<Stored> = rows.collect();
     rows.sort();
-    // Before any row is read as this version understands it.
+    // Check the version first, because this build could misread the rows of an unsupported one.
     if let Some((_, head)) = rows.iter().find(|(key, _)| key == HEAD.as_bytes()) {
         version::Supported::OURS.check(cluster_version(HEAD, head)?)?;
     }
@@ -68,7 +73,7 @@ pub fn cluster_version(key: &str, row: &[u8]) -> Result<version::Cluster, String
     decode::<VersionOnly>(key, row).map(|row| row.version)
 }
 
-/// Equal on members at the same applied index.
+/// Returns a digest of the whole state. It is equal on all members at the same applied index (I14).
 pub fn digest(state: &State) -> Result<Digest, String> {
     Ok(digest_of(all(state)?))
 }
@@ -84,7 +89,8 @@ pub fn digest_of(rows: Vec<Stored>) -> Digest {
     Digest::of(&bytes)
 }
 
-/// The digest without what also a refused command moves: clock, applied index, request keys, term.
+/// Returns the state digest without the parts that a refused command also changes: the clocks,
+/// applied index, term and idempotency keys.
 #[cfg(any(test, feature = "testing"))]
 pub fn digest_of_effects(state: &State) -> Result<Digest, String> {
     let mut state = state.clone();

@@ -1,5 +1,20 @@
-//! The replicated machine: the closed list of commands, the state, and `apply`. Total and deterministic:
-//! no clock, disk, socket or random source is read, and nothing here panics.
+//! The replicated state machine: the cluster state, the commands that change it, and `apply`.
+//!
+//! Every member applies the same committed Raft entries in the same order, and must reach the same
+//! state and journal (I14). Code in this module is therefore deterministic: it reads no clock,
+//! disk, socket or random source. Time and health samples arrive inside the entries. It also never
+//! panics, because an entry that caused a panic would crash every member, and again after each
+//! restart.
+//!
+//! Start with `apply`, which shows the path of one entry. `state` defines the data, `commands` has
+//! one file per command, and `settle` derives the consequences of a command, such as ending a plan.
+//!
+//! Two mechanisms limit how many databases a plan takes down. A grant gives a node a slot, which is
+//! one unit of the `max_unavailable` budget; `gates` holds the safety checks for it. A permit is a
+//! short lease that the host needs before each disruptive step; `permits` holds the checks for
+//! that.
+//!
+//! See `docs/internals/cluster-state.md` and `docs/internals/slots-and-permits.md`.
 
 pub mod apply;
 pub mod approvals;

@@ -1,4 +1,4 @@
-//! The row of a node that forms or joins a cluster.
+//! Creates the state row of a new node, for `FormCluster` and `JoinCluster`.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use crate::fleet::node::Node;
 use crate::fleet::observation::Database;
 use crate::machine::state::State;
 
-/// What a host says of itself when it comes.
+/// The addresses and attributes that a host supplies when it forms or joins a cluster.
 pub struct Newcomer<'a> {
     pub address: &'a str,
     pub api: &'a str,
@@ -24,7 +24,8 @@ pub fn insert_node(state: &mut State, name: &NodeName, member: MemberId, newcome
         .cluster
         .as_ref()
         .map_or(1, |cluster| cluster.incarnation);
-    // A replacement under an old name starts above every generation the old host may still hold.
+    // Start at the applied index. If the node reuses a name, its generation is then newer than any
+    // that the old host may still hold.
     let number = state.head.applied;
     let node = Node {
         name: name.clone(),

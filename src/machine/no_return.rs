@@ -1,5 +1,8 @@
-//! The point of no return of an irreversible release: its plan's first restart permit. From that entry on a database may
-//! have changed its data, and an older program must not be started on them.
+//! The point of no return of an irreversible release, which is its plan's first restart permit
+//! (I21).
+//!
+//! From that entry on, a database may have converted its data, so an older binary must not be
+//! started on it.
 
 use crate::plans::version::is_newer;
 use std::collections::BTreeSet;
@@ -13,7 +16,8 @@ use crate::journal::fact::Fact;
 use crate::plans::plan::Plan;
 use crate::plans::spec::Release;
 
-/// With a restart permit. One of a plan that goes back changes nothing.
+/// Marks an irreversible plan as past its point of no return. Called for each restart permit; does
+/// nothing during a rollback.
 pub fn pass(plan: &mut Plan, context: &mut Context<'_>, node: &NodeName) {
     if plan.is_irreversible() && plan.goes_forward() && !plan.past_no_return {
         plan.past_no_return = true;
@@ -22,8 +26,11 @@ pub fn pass(plan: &mut Plan, context: &mut Context<'_>, node: &NodeName) {
     }
 }
 
-/// Also where another plan took its release past that point: p-10 failed while it staged 1.5.0, p-11 rolled it, and the
-/// way back of p-10 led the same nodes to the same old program.
+/// Returns an error if the plan is past its point of no return, and so cannot be rolled back.
+///
+/// For a plan that has ended, other plans for the same release count too. Suppose that p-10 fails
+/// while staging 1.5.0 and p-11 then installs it. Rolling back p-10 would start the old binary on
+/// the data that p-11 converted.
 pub fn check(state: &State, plan: &Plan) -> Result<(), Refusal> {
     let release = plan.release.as_ref().map(|release| release.sha256);
     let same = state.plans.values().filter(|other| {
@@ -35,13 +42,14 @@ pub fn check(state: &State, plan: &Plan) -> Result<(), Refusal> {
     }
 }
 
-/// The releases that may have changed some node's data for good.
+/// Returns the releases that may have irreversibly converted a node's data.
 pub fn passed(state: &State) -> impl Iterator<Item = &Release> {
     let plans = state.plans.values().filter(|plan| plan.past_no_return);
     plans.filter_map(|plan| plan.release.as_ref())
 }
 
-/// An installed release whose data this older one cannot read.
+/// Returns an installed irreversible release that is newer than `older`, which therefore cannot
+/// read its data.
 pub fn after<'a>(state: &'a State, older: &Release) -> Option<&'a Release> {
     let is_installed = |release: &Release| {
         let mut nodes = state.nodes.values();
@@ -50,8 +58,12 @@ pub fn after<'a>(state: &'a State, older: &Release) -> Option<&'a Release> {
     passed(state).find(|release| release.version > older.version && is_installed(release))
 }
 
-/// What 1.5.0 did to the data of the first nodes, it or 1.5.1 does to those of the others, though nobody says so again.
-/// `nodes`: `None` for all.
+/// Returns whether installing `release` on `nodes` (`None` for all) is irreversible because of an
+/// earlier plan.
+///
+/// If 1.5.0 converted the data of some nodes, then 1.5.0 or 1.5.1 will convert that of the others,
+/// even if the new plan does not declare it. Without this check, that plan could roll back onto
+/// converted data.
 pub fn is_inherited(state: &State, release: &Release, nodes: Option<&BTreeSet<NodeName>>) -> bool {
     passed(state)
         .filter(|known| known.version <= release.version)

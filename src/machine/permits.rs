@@ -1,4 +1,8 @@
-//! What replicated state says about a permit; asked by the leader before it appends one, and again when it is applied.
+//! Checks a permit request against the replicated state.
+//!
+//! A permit is a short lease that a host needs before it drains, restarts or starts its database.
+//! The leader runs these checks before it appends the request, and every member runs them again
+//! when it applies the entry.
 
 use crate::base::ids::NodeName;
 use crate::fleet::intent::{Goal, Permit, PermitKind};
@@ -9,7 +13,11 @@ use crate::machine::state::State;
 use crate::plans::plan::Plan;
 use crate::plans::progress::{Progress, Status, Step};
 
-/// What replicated state says about a permit, apart from its grant's term and age.
+/// Checks everything except the term and age of the grant, which `AcceptPermit` checks.
+///
+/// The request must be a new attempt for the node's newest, unfinished generation, so a delayed or
+/// replayed request cannot repeat a step (I7, I8). The plan must still need the step, so a host
+/// cannot stop its database after a pause or a skip.
 pub fn may_permit(state: &State, node: &Node, permit: &Permit) -> Result<(), Refusal> {
     let name = || node.name.clone();
     let stale = || Refusal::StaleGeneration {
@@ -55,7 +63,7 @@ pub fn may_permit(state: &State, node: &Node, permit: &Permit) -> Result<(), Ref
     if intent.hard_fork {
         in_step(state, plan, node, permit.kind, &intent.goal)?;
     }
-    // A node that was skipped or has failed is no longer the plan's to disrupt.
+    // The plan must not disrupt a node that was skipped or has failed.
     match plan.nodes.get(&node.name) {
         Some(progress) if !fits(&progress.status) => {
             Err(wrong_node(&node.name, &progress.status, "get a permit"))
@@ -64,8 +72,10 @@ pub fn may_permit(state: &State, node: &Node, permit: &Permit) -> Result<(), Ref
     }
 }
 
-/// In a hard fork nobody stops before all are drained, so that giving up costs little until then; and nobody starts while
-/// another may run what must not meet it.
+/// Enforces the two barriers of a hard fork, whose old and new versions must never run together.
+///
+/// No node stops until all are drained, so the plan can be abandoned without a restart until then.
+/// No node starts while another may still run the other version.
 fn in_step(
     state: &State,
     plan: &Plan,
@@ -77,7 +87,8 @@ fn in_step(
         Status::Updating { step } => *step >= Some(Step::Swapping),
         status => *status == Status::Updated,
     };
-    // Whatever ran before may run beside each other, as it did.
+    // Only the fork's release is incompatible. Older binaries already ran together, and may do so
+    // again.
     let new = match plan.takes_back {
         Some(update) => state.plans.get(&update),
         None => Some(plan),

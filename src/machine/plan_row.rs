@@ -1,4 +1,5 @@
-//! A plan in the store. One of many nodes has a row for each, so that a step of one node does not write all the others.
+//! Stores a plan as table rows. A large plan has one row per node, so that one node's step does not
+//! rewrite all the others.
 
 use std::ptr;
 
@@ -7,7 +8,7 @@ use crate::base::ids::{NodeName, PlanId};
 use crate::base::shared::Map;
 use crate::plans::plan::Plan;
 
-/// Up to so many nodes a plan is a few kilobytes, and one row.
+/// A plan with up to this many nodes takes a few kilobytes, and is stored as one row.
 const NODES_IN_ROW_MAX: usize = 16;
 
 impl Row for Plan {
@@ -40,7 +41,7 @@ impl Row for Plan {
         let before = before.map_or_else(Map::default, |plan| plan.nodes.clone());
         let mut written = before.unshared(&nodes).peekable();
         for (name, node) in nodes.unshared(&before) {
-            // What has not changed is shared with the copy from before.
+            // An unchanged node shares its allocation with the previous copy of the plan.
             if written.next_if(|(_, old)| ptr::eq(*old, node)).is_some() {
                 continue;
             }

@@ -1,5 +1,7 @@
-//! What a plan rests on until its first node is taken: the cluster that was previewed, the identity epoch in which it was
-//! made, and a snapshot with the databases' backups.
+//! The preconditions of a plan until its first node is updated.
+//!
+//! Depending on the plan, the cluster must still match the preview, the identity epoch must not
+//! have changed, and a state snapshot with database backups must be complete.
 
 use std::collections::BTreeSet;
 
@@ -16,8 +18,11 @@ use crate::plans::plan::Plan;
 use crate::plans::progress;
 use crate::snapshots::Status;
 
-/// Digest of which nodes there are, and of what those run that are `asked` for. Health is no part of it: gates judge that.
-/// `None` while one of them has not said yet what it runs: its first word would look like a change.
+/// Returns a digest of the cluster's nodes and of the binaries on the selected ones, to detect
+/// changes since a preview. Health is left to the grant's checks.
+///
+/// Returns `None` until every selected node has reported its binary, because its first report would
+/// look like a change.
 pub fn basis(state: &State, asked: Option<&BTreeSet<NodeName>>) -> Option<Digest> {
     let mut bytes = Vec::new();
     for (name, node) in &state.nodes {
@@ -30,8 +35,11 @@ pub fn basis(state: &State, asked: Option<&BTreeSet<NodeName>>) -> Option<Digest
     Some(Digest::of(&bytes))
 }
 
-/// A hard fork is approved for three nodes, and waits for its hours. A fourth joins, on the old release: it would run on
-/// beside the new one. Or the administrator who arranged it is replaced. Neither is what anybody said yes to.
+/// Rejects a hard fork or irreversible plan if the identity epoch has changed since its creation.
+///
+/// Suppose that a hard fork is approved for three nodes, and a fourth joins while it waits for its
+/// window. That node would keep running the old version beside the new one. The plan also must not
+/// outlive the replacement of the administrator who arranged it.
 pub const fn epoch_fence(state: &State, plan: &Plan) -> Result<(), Refusal> {
     let now = state.head.identity_epoch;
     match plan.epoch_fence {
@@ -44,7 +52,7 @@ pub const fn epoch_fence(state: &State, plan: &Plan) -> Result<(), Refusal> {
     }
 }
 
-/// Shut until the plan's snapshot is taken.
+/// Blocks grants until the state snapshot that the plan requires is complete.
 pub fn snapshot_gate(state: &State, plan: &Plan) -> Result<(), BlockedGate> {
     let detail = match plan.snapshot.map(|id| state.snapshots.get(&id)) {
         None if plan.strategy.snapshot => {
@@ -53,13 +61,17 @@ pub fn snapshot_gate(state: &State, plan: &Plan) -> Result<(), BlockedGate> {
         Some(Some(known)) if !matches!(known.status, Status::Committed { .. }) => {
             format!("waiting for state snapshot {} to complete", known.id)
         }
-        // One that is forgotten was taken: the plan keeps none that was given up.
+        // A snapshot that is no longer stored had completed, because the plan drops its reference
+        // to an aborted one.
         _ => return Ok(()),
     };
     Err(BlockedGate::new(Gate::Snapshot, detail))
 }
 
-/// As late as possible, so that the backups are young. If it fails the plan pauses, and tries anew when it is resumed.
+/// Proposes the plan's state snapshot and database backups as late as possible, so that the backups
+/// are recent.
+///
+/// If the snapshot is aborted, the plan pauses. Resuming it proposes a new one.
 pub fn take_snapshot(
     state: &mut State,
     context: &mut Context<'_>,
@@ -92,7 +104,8 @@ pub fn take_snapshot(
         {
             return Ok(());
         }
-        // A node that was skipped then is tried again now.
+        // A node that was skipped at the time has been retried and has no backup, so take a new
+        // snapshot.
         state.plan_mut(plan.id)?.snapshot = None;
     }
     let is_due =

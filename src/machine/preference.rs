@@ -1,5 +1,7 @@
-//! What the scopes of some nodes say about going back. It counts before a plan's own strategy: whoever owns the nodes
-//! decides that, not whoever makes the plan.
+//! Applies the rollback preference of scopes (named groups of nodes) to plans.
+//!
+//! The preference overrides a plan's strategy, because the owner of the nodes decides how they roll
+//! back, not the plan's creator.
 
 use std::collections::BTreeSet;
 
@@ -10,14 +12,18 @@ use crate::plans::spec::Spec;
 use crate::plans::strategy::{OnNodeFailure, OnQuorumLoss, Strategy};
 use crate::scopes::{RollbackPreference, Scope};
 
-/// Of the scopes that have one of the nodes which are meant.
+/// Returns the preference of the scopes that contain a selected node. If they disagree, `Manual`
+/// wins.
 pub fn of(state: &State, is_meant: impl Fn(&NodeName) -> bool) -> Option<RollbackPreference> {
     let scopes = state.scopes.values();
     let touched = scopes.filter(|scope| scope.nodes.iter().any(&is_meant));
     touched.filter_map(|scope| scope.rollback).max()
 }
 
-/// `nodes`: all, where there are none. Half of a hard fork is no place to wait for a person, so that always goes back.
+/// Returns the preference for an update of `nodes` (`None` for all).
+///
+/// A hard fork ignores it and always rolls back, because pausing halfway would leave the cluster
+/// down.
 fn for_update(
     state: &State,
     nodes: Option<&BTreeSet<NodeName>>,
@@ -27,7 +33,7 @@ fn for_update(
     of(state, is_meant).filter(|_| !strategy.hard_fork)
 }
 
-/// What a preview says of it.
+/// Returns the preview's warning that a scope overrides the plan's strategy, if one does.
 pub fn caution(state: &State, spec: &Spec) -> Option<String> {
     spec.release.as_ref()?;
     let preference = for_update(state, spec.nodes.as_ref(), &spec.strategy)?;
@@ -47,7 +53,7 @@ pub fn is_manual(state: &State, plan: &Plan) -> bool {
     for_update(state, plan.asked_nodes.as_ref(), &plan.strategy) == Some(RollbackPreference::Manual)
 }
 
-/// The strategy with which this plan begins.
+/// Returns the plan's strategy with the preference applied. The plan stores it when it starts.
 pub fn strategy(state: &State, plan: &Plan) -> Strategy {
     let preference = for_update(state, plan.asked_nodes.as_ref(), &plan.strategy);
     let (on_node_failure, on_quorum_loss) = match preference.filter(|_| plan.is_update()) {

@@ -1,4 +1,7 @@
-//! What puts a release into quarantine, and what follows: no plan begins with it, and one that brings it goes back.
+//! Quarantines releases that failed, were revoked, or were blocked by an operator.
+//!
+//! No plan can start with a quarantined release, and `settle` stops or rolls back a plan that is
+//! installing one.
 
 use std::collections::BTreeMap;
 
@@ -14,6 +17,7 @@ use crate::plans::progress::Status;
 use crate::plans::spec::Release;
 use crate::releases::quarantine::{Cause, Quarantine, Revocation};
 
+/// Returns an error if the release is quarantined or revoked.
 pub fn check(state: &State, release: &Release) -> Result<(), Refusal> {
     let Some(known) = state.quarantine.get(&release.sha256) else {
         return Ok(());
@@ -25,7 +29,10 @@ pub fn check(state: &State, release: &Release) -> Result<(), Refusal> {
     })
 }
 
-/// A revocation replaces every other cause, and nothing replaces it.
+/// Quarantines a release, and returns whether anything changed.
+///
+/// A revocation replaces any other cause and is never replaced. Otherwise an operator could lift it
+/// as an ordinary quarantine.
 pub fn put(state: &mut State, context: &mut Context<'_>, quarantine: Quarantine) -> bool {
     let known = state.quarantine.get(&quarantine.sha256);
     if known.is_some_and(|known| known.is_revoked() || !quarantine.is_revoked()) {
@@ -40,6 +47,7 @@ pub fn put(state: &mut State, context: &mut Context<'_>, quarantine: Quarantine)
     true
 }
 
+/// Quarantines every release that the repository has revoked.
 pub fn revoke(
     state: &mut State,
     context: &mut Context<'_>,
@@ -57,8 +65,12 @@ pub fn revoke(
     }
 }
 
-/// An update that has just ended: a release that never got healthy somewhere is not tried again by itself, nor by
-/// somebody who does not know. To what was running before, every cluster may go back.
+/// Quarantines the release of an update that has just ended, if the release itself failed on a
+/// node.
+///
+/// This keeps an automatic update, or an operator who is unaware of the failure, from rolling it
+/// again. A release that was already running before the plan is exempt, so that the cluster can
+/// always return to it.
 pub fn after(state: &mut State, context: &mut Context<'_>, id: PlanId) {
     let Some(plan) = state.plans.get(&id) else {
         return;
@@ -84,7 +96,8 @@ pub fn after(state: &mut State, context: &mut Context<'_>, id: PlanId) {
     put(state, context, quarantine);
 }
 
-/// How the release itself failed: not the host, the network, a person, or the release that a node went back to.
+/// Describes the failure if the release caused it, and not the host, the network, an operator or
+/// the rollback target.
 fn failure(plan: &Plan) -> Option<String> {
     let is_its_own = |class: Class| {
         matches!(

@@ -1,4 +1,5 @@
-//! A loss of quorum, by whichever sign, starts the notice or pauses, as the strategy says.
+//! Applies a loss of the Raft quorum or the database quorum to active plans. See
+//! `docs/internals/quorum-loss.md`.
 
 use crate::base::duration::told;
 use crate::base::ids::PlanId;
@@ -11,7 +12,11 @@ use crate::plans::plan::{Direction, Scope, Status};
 use crate::plans::spec::Kind;
 use crate::plans::strategy::OnQuorumLoss;
 
-/// Starts the notice, or pauses, as the strategy says; a paused plan remembers it; a rollback goes on.
+/// Applies the plan's `on_quorum_loss`: either pauses it, or starts the notice period after which
+/// it rolls back.
+///
+/// The plan always pauses if a rollback would discard writes or start an old binary on converted
+/// data. A paused plan only records the loss, and a plan that is rolling back continues.
 pub fn quorum_was_lost(
     state: &mut State,
     context: &mut Context<'_>,
@@ -21,7 +26,7 @@ pub fn quorum_was_lost(
     let (run_ms, text) = (state.run_ms(), state.stored_text());
     let plan = state.plan(id)?;
     if plan.kind == Kind::Drain {
-        // It has changed nothing that could be to blame.
+        // A drain changes no binary, so there is nothing to roll back.
         return Ok(());
     }
     match plan.status {
@@ -63,8 +68,9 @@ pub fn quorum_was_lost(
     }
 }
 
-/// Longer than the grace without an entry, while ticks were due, was a loss of quorum; a mere change of leader is
-/// shorter.
+/// Treats a gap between commits as a quorum loss if it exceeds the grace period.
+///
+/// An ordinary leader change is shorter, and must not cause a rollback (I22).
 pub fn judge_gap(
     state: &mut State,
     context: &mut Context<'_>,

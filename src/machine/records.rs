@@ -1,5 +1,8 @@
-//! What people and programs decided in a cluster, as rows: a snapshot proves them, a backup holds them, and a new cluster
-//! can take them over. What hosts report, and clocks, are no part of it.
+//! The operator-managed part of the cluster state: settings, plans, tokens, the trusted repository,
+//! quarantines, scopes and minimum cache epochs.
+//!
+//! A state snapshot certifies these rows, a cluster-state backup contains them, and a new cluster
+//! can import them. Host reports and clocks are not included.
 
 use serde::{Deserialize, Serialize};
 
@@ -20,7 +23,7 @@ const KINDS: [&str; 6] = [
 ];
 const SETTINGS: &str = "settings";
 
-/// Of the head, what belongs to them.
+/// The operator-managed fields of the cluster metadata.
 #[derive(Serialize, Deserialize)]
 struct Settings {
     cluster: Option<Cluster>,
@@ -44,7 +47,8 @@ pub fn rows(state: &State) -> Result<Vec<Stored>, String> {
     Ok(rows)
 }
 
-/// Equal on all members at the same entry.
+/// Returns the digest that a member signs for a state snapshot. It is equal on all members at the
+/// same entry.
 pub fn digest(state: &State) -> Result<Digest, String> {
     Ok(image::digest_of(rows(state)?))
 }
@@ -57,8 +61,10 @@ pub fn cluster_version<'a>(
     image::cluster_version(SETTINGS, settings).ok()
 }
 
-/// Takes over what was decided in another cluster. Its hosts and plans stay behind: those that join are asked anew, and
-/// what the plans did is in that cluster's journal.
+/// Imports the rows of another cluster's backup.
+///
+/// Nodes and plans are not imported. Hosts report their state when they join, and the old cluster's
+/// journal has the history of its plans.
 pub fn take_over(state: &mut State, rows: &[Stored]) -> Result<(), String> {
     let is_settings = |(key, _): &&Stored| key == SETTINGS.as_bytes();
     let settings = rows.iter().find(is_settings);
@@ -71,7 +77,7 @@ pub fn take_over(state: &mut State, rows: &[Stored]) -> Result<(), String> {
     }
     state.head.next_plan = state.head.next_plan.max(settings.next_plan);
     state.head.cache_floor = state.head.cache_floor.max(settings.cache_floor);
-    // A token for one host was for a host of that cluster.
+    // A join token was issued for a host of the old cluster.
     let is_a_persons = |token: &&Token| token.grants != Permission::Join;
     add(
         &mut state.tokens,
@@ -84,7 +90,7 @@ pub fn take_over(state: &mut State, rows: &[Stored]) -> Result<(), String> {
     Ok(())
 }
 
-/// What is here already stays as it is.
+/// Inserts the rows whose keys are not in the table yet.
 fn add<'a, R: Row + 'a>(table: &mut Table<R>, rows: impl Iterator<Item = &'a R>) {
     for row in rows {
         if !table.contains_key(&row.key()) {

@@ -1,5 +1,7 @@
-//! Why a command was refused. One row a refusal: its sentence, its fields, its code, what kind of answer it is, who
-//! meets it, and what helps. A refusal without one of them does not compile.
+//! The reasons why a command can be rejected.
+//!
+//! Each entry of `refusals!` declares a message, fields, a stable code, a `Kind`, an `Audience` and
+//! a remedy. The macro does not compile if one is missing.
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
@@ -9,7 +11,7 @@ use crate::base::ids::{NodeName, PlanId, SnapshotId};
 use crate::base::version;
 use crate::plans::gates::{BlockedGate, Gate};
 
-/// What kind of answer a refusal is. The faces have a status for each.
+/// The category of a refusal, which determines its HTTP status.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     Malformed,
@@ -17,7 +19,7 @@ pub enum Kind {
     NotFound,
     Conflict,
     Precondition,
-    /// It would be taken a moment later.
+    /// Temporarily blocked. A retry is expected to succeed shortly.
     Locked,
     Unprocessable,
     TooMany,
@@ -25,23 +27,23 @@ pub enum Kind {
     Internal,
 }
 
-/// Who meets a refusal.
+/// The party that normally receives a refusal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum MetBy {
-    /// A person or program, with a request.
+    /// An operator or program that sent a request.
     Client,
-    /// Another member: a host, a joiner.
+    /// Another member, such as a reporting or joining host.
     Member,
-    /// The leader, with a proposal that was overtaken by what was committed before it.
+    /// The leader, whose proposal was made stale by an earlier entry.
     Leader,
 }
 
-/// A member that cannot be at a cluster version, as far as the leader knows.
+/// A member that is not known to support a cluster version.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Error)]
 #[error("{node} {}", known(.supports))]
 pub struct Unfit {
     pub node: NodeName,
-    /// `None`: its daemon was not heard lately.
+    /// `None` if its daemon has not reported recently.
     pub supports: Option<version::Supported>,
 }
 
@@ -59,7 +61,7 @@ macro_rules! refusals {
             pub const CODES: &[(&str, Kind, &[&str], &str)] =
                 &[$(($code, Kind::$kind, &[$($(stringify!($field)),*)?], $remedy),)*];
 
-            /// Stable, snake_case; also the code of the HTTP answer.
+            /// Returns the stable snake_case code, which is also the error code in HTTP responses.
             pub const fn code(&self) -> &'static str {
                 match self { $(Self::$name { .. } => $code,)* }
             }
@@ -72,7 +74,7 @@ macro_rules! refusals {
                 match self { $(Self::$name { .. } => MetBy::$met_by,)* }
             }
 
-            /// What whoever met it can do.
+            /// Returns advice on what to do next.
             #[allow(unused_variables, reason = "few of them say a field")]
             pub fn remedy(&self) -> String {
                 match self { $(Self::$name $({ $($field),* })? => format_args!($remedy).to_string(),)* }
@@ -139,7 +141,7 @@ refusals! {
     #[error("plan {plan} does not have the required approvals (needs {needed}, has {}{})", of_whom(.by), besides(.missing))]
     NotApproved { plan: PlanId, needed: usize, by: Vec<String>, missing: Vec<String> } = "not_approved", Conflict, Client,
         "ask an approver to run `aegis-updates plan approve {plan} --key FILE --token-file FILE`";
-    /// Whoever is on a host may be one of those who approve it later.
+    /// An unidentified user on a host could be an approver, and later approve their own plan.
     #[error("updates require approval, so the plan's creator must authenticate with a token")]
     MakerUnknown = "maker_unknown", Unprocessable, Member,
         "pass `--token-file FILE`; to create a token, run `aegis-updates token create --role operator`";
@@ -243,7 +245,7 @@ refusals! {
     #[error("the cluster already has the maximum of {limit} voters")]
     VotersFull { limit: usize } = "voters_full", Unprocessable, Client,
         "first run `aegis-updates cluster demote NODE` for a voter; plans also update learners";
-    /// It needs a newer one, or would lower it.
+    /// The command needs a newer cluster version, or would lower the current one.
     #[error("the request is for cluster version {asked}, but the cluster is at version {current}")]
     ClusterVersion { asked: version::Cluster, current: version::Cluster } = "cluster_version", Conflict, Client,
         "run `aegis-updates cluster finalize` to raise the cluster version; it cannot be lowered";
@@ -385,7 +387,7 @@ fn listed(all: &[impl ToString]) -> String {
     all.join("; ")
 }
 
-/// Those whose yes nobody else's stands for.
+/// Formats the scope approvers whose approval is still missing.
 fn besides(names: &[String]) -> String {
     match names.is_empty() {
         true => String::new(),

@@ -1,4 +1,5 @@
-//! What is refused of a request for a plan, when it is made and again when it is executed.
+//! Validates a plan request against the cluster state, both when the plan is created and when it is
+//! executed.
 
 use std::collections::BTreeSet;
 
@@ -16,6 +17,7 @@ use crate::plans::strategy::Strategy;
 use crate::plans::version;
 use crate::plans::window::Window;
 
+/// Checks the release, the selected nodes (`None` for all) and the strategy of a plan.
 pub fn check_request(
     state: &State,
     release: Option<&Release>,
@@ -74,7 +76,7 @@ pub fn check_request(
     check_budget(state, strategy)
 }
 
-/// Hours in which not even one node could be updated would have the cluster wait for ever.
+/// Rejects a window that is too short to update one node, because the plan would wait forever.
 pub fn check_window(strategy: &Strategy) -> Result<(), Refusal> {
     let takes = strategy.takes(1, &strategy.deadlines).0;
     let is_short = |window: &&Window| window.length_ms() < takes;
@@ -87,7 +89,7 @@ pub fn check_window(strategy: &Strategy) -> Result<(), Refusal> {
     }
 }
 
-/// Some releases can only be put in place of one that is not too old.
+/// Rejects a release if a node runs a version older than its `upgrades_from`.
 pub fn check_order(
     state: &State,
     release: &Release,
@@ -110,6 +112,7 @@ pub fn check_order(
     Ok(())
 }
 
+/// Rejects a URL that is too long or is not on the cluster's allowlist.
 pub fn check_url(state: &State, url: &str) -> Result<(), Refusal> {
     let allowed = state
         .head
@@ -132,7 +135,10 @@ pub fn check_url(state: &State, url: &str) -> Result<(), Refusal> {
     })
 }
 
-/// The budgets that the plan asks for, against the cluster as it is configured.
+/// Checks `max_unavailable` and `min_available` against the size of the cluster.
+///
+/// Rejects a budget that could never update a node, that could cost the voters their majority, or
+/// that stops every database without `allow_downtime`.
 pub fn check_budget(state: &State, strategy: &Strategy) -> Result<(), Refusal> {
     let (nodes, down) = (state.nodes.len(), strategy.max_unavailable as usize);
     if down == 0 {
@@ -155,9 +161,10 @@ pub fn check_budget(state: &State, strategy: &Strategy) -> Result<(), Refusal> {
         return Err(Refusal::NoSecondNode);
     }
     let voters = state.head.membership.voters.len();
-    // In a larger cluster most of those that are down do not vote, and each grant sees to the voters.
+    // Compare with all nodes: in a large cluster most nodes do not vote, and each grant checks the
+    // voters separately.
     let is_short = voters >= 3 && nodes.saturating_sub(down) < majority(voters);
-    // Only databases stop then, and all of them.
+    // A hard fork stops every database by design, and the daemons keep running.
     if is_short && !strategy.hard_fork {
         let detail = format!("with {down} hosts down, the {voters} voters would have no majority");
         return Err(Refusal::QuorumUnsafe { detail });

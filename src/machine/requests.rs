@@ -1,4 +1,4 @@
-//! Idempotency keys: a write that comes again gets the answer it got, and does nothing.
+//! Idempotency keys. A repeated write returns its original reply and has no further effect.
 
 use super::commands::Class;
 use super::refusal::Refusal;
@@ -7,19 +7,23 @@ use super::submission::RequestKey;
 use crate::access::principal::Principal;
 use crate::base::limits::{REQUEST_KEY_TTL, REQUEST_KEYS_MAX, REQUEST_KEYS_OF_ONE_MAX};
 
-/// What is known of a write that came with a key.
+/// The result of looking up an idempotency key.
 pub enum Known {
+    /// The command must not run. Holds the stored reply, or a refusal if the key was reused or the
+    /// table is full.
     Answered(Result<Reply, Refusal>),
-    /// It is to be applied, and its answer kept where there is room.
-    New {
-        keep: bool,
-    },
+    /// The command must run. `keep` is false if there is no room to store its reply.
+    New { keep: bool },
 }
 
-/// A key is kept for its whole time, so room runs out; then a write with a new one is refused. One principal has a
-/// share of the room: a script with a loop and one token took all of it for a day, and since the command line always
-/// sends a key, nobody could pause the plan that was going wrong. What stops a plan passes without being remembered:
-/// a second pause changes nothing.
+/// Deletes expired keys and looks up this one.
+///
+/// Keys are never evicted early, because a retry would then run twice. A write with a new key is
+/// rejected instead if the table is full.
+///
+/// Each principal has a quota, and emergency stops run even without room. The CLI always sends a
+/// key, so a looping script could otherwise fill the table for a day and keep operators from
+/// pausing a failing plan. Repeating such a stop is harmless.
 pub fn look_up(state: &mut State, actor: &Principal, request: &RequestKey, class: Class) -> Known {
     let horizon = state.head.clock.wall_ms.saturating_sub(REQUEST_KEY_TTL.0);
     state.requests.retain(|kept| kept.wall_ms >= horizon);
@@ -45,7 +49,8 @@ pub fn look_up(state: &mut State, actor: &Principal, request: &RequestKey, class
     }
 }
 
-/// Only of what was accepted: refusing changed nothing, and the next try may succeed.
+/// Stores the reply to an accepted write. Refusals are not stored, because they changed nothing and
+/// a retry may succeed.
 pub fn keep(state: &mut State, actor: &Principal, request: &RequestKey, reply: &Reply) {
     state.requests.insert(Request {
         actor: actor.clone(),

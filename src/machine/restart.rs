@@ -1,4 +1,4 @@
-//! A restart leads every node to what it runs already.
+//! Chooses the targets of a restart plan, in which each node keeps the binary that it already runs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,8 @@ use crate::machine::state::State;
 use crate::plans::gates::{BlockedGate, Gate};
 use crate::plans::spec::{Binary, Release};
 
-/// What each of them runs; of a database that is down, what would be started.
+/// Returns each node's running binary, or its installed binary if the database is down. Fails if a
+/// binary or version is unknown.
 pub fn targets(
     state: &State,
     names: &BTreeSet<NodeName>,
@@ -45,7 +46,7 @@ pub fn targets(
     }
 }
 
-/// As a plan says that brought it, or found it there.
+/// Looks up the version of a binary in the releases and rollback targets of the stored plans.
 pub fn version_of(state: &State, digest: Digest) -> Option<String> {
     state.plans.values().rev().find_map(|plan| {
         let brought = plan.release.as_ref().map(Release::binary);

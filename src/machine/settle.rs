@@ -1,5 +1,8 @@
-//! What follows from the state by itself after every command: a failed node turns or stops its plan, a
-//! plan with nothing left to do ends. Level-triggered: it looks at what is, not at what just happened.
+//! Derives the consequences of the state after every accepted command.
+//!
+//! For example, a failed node rolls back or pauses its plan, and a plan with no work left ends. The
+//! rules are level-triggered: they read the current state, not the command, so it does not matter
+//! which command made them true.
 
 mod ending;
 
@@ -25,9 +28,13 @@ use crate::plans::plan::{Canary, Plan, Scope, Status, Turn};
 use crate::plans::progress::{self, Progress};
 use crate::plans::strategy::OnNodeFailure;
 
+/// One rule. It receives a copy of the plan that includes the changes of the earlier rules.
 type Step<'a> = &'a dyn Fn(&mut State, &mut Context<'_>, &Plan) -> Result<(), Refusal>;
 
-/// `host`: the entry is this host's, and so says nothing new of any other database.
+/// Settles administrator replacements, active plans and state snapshots.
+///
+/// `host` is the node whose host proposed the entry, if any. Such an entry has no news about other
+/// databases, so some rules skip them.
 pub fn settle(state: &mut State, context: &mut Context<'_>, host: Option<&NodeName>) {
     replace_admin::settle(state, context);
     for id in state.live_plan_ids() {
@@ -55,7 +62,8 @@ fn settle_plan(state: &mut State, context: &mut Context<'_>, id: PlanId, host: O
         let Some(plan) = plan.cloned() else {
             break;
         };
-        // Every edge taken here was judged from the status it leaves; a wrong one changes nothing.
+        // Each rule checks the status before it changes it, and an invalid transition changes
+        // nothing.
         let _ = step(state, context, &plan);
     }
     if state
@@ -68,7 +76,10 @@ fn settle_plan(state: &mut State, context: &mut Context<'_>, id: PlanId, host: O
     }
 }
 
-/// Its release was revoked, or somebody put it into quarantine, while it is being rolled.
+/// Stops an update whose release was revoked or quarantined while it ran (I17).
+///
+/// The plan fails if it has not disrupted a node, pauses if a scope prefers manual rollbacks, and
+/// rolls back otherwise.
 fn leave_quarantined(
     state: &mut State,
     context: &mut Context<'_>,
@@ -102,7 +113,8 @@ fn leave_quarantined(
     turn_by_itself(state, context, plan.id, turn, why)
 }
 
-/// What has begun goes on: half of it is worse than either end.
+/// Fails a plan whose identity epoch has ended. A plan that has already disrupted a node continues,
+/// because stopping it would leave mixed versions.
 fn leave_old_epoch(
     state: &mut State,
     context: &mut Context<'_>,
@@ -117,13 +129,16 @@ fn leave_old_epoch(
     }
 }
 
-/// No node ever left its old binary: there is nothing to roll back.
+/// Returns whether no node has had a permit or is in progress, so that there is nothing to roll
+/// back.
 fn is_untouched(state: &State, plan: &Plan) -> bool {
     plan.nodes.values().all(|node| !node.permitted) && in_hand(state, plan).is_none()
 }
 
-/// An updated node that runs something else by its newest report, or would when it is started: its host went back by
-/// itself while it was alone, or somebody else changed it. The plan is not done there.
+/// Fails an updated node that reports that it runs, or would next start, a different binary.
+///
+/// Its host rolled back while isolated, or the file was changed externally. Without this rule, the
+/// plan could complete with a node on the wrong version (I10).
 fn strayed(
     state: &mut State,
     context: &mut Context<'_>,
@@ -160,13 +175,15 @@ fn strayed(
     Ok(())
 }
 
-/// What the node's database runs by its newest report; with nothing running, what would be started.
+/// Returns the digest of the node's running binary, or of its installed binary if the database is
+/// down.
 fn runs(state: &State, name: &NodeName) -> Option<Digest> {
     let database = &state.nodes.get(name)?.database;
     database.digest.or(database.installed)
 }
 
-/// A node that newly failed turns, pauses or fails the plan.
+/// Rolls back, pauses or fails the plan when a node has newly failed, according to
+/// `on_node_failure`.
 fn react(
     state: &mut State,
     context: &mut Context<'_>,
@@ -174,7 +191,8 @@ fn react(
     host: Option<&NodeName>,
 ) -> Result<(), Refusal> {
     let has_failed = |node: &Progress| matches!(node.status, progress::Status::Failed { .. });
-    // Had another failed before this host's entry, the plan would not go forward any more.
+    // Only this host's node needs checking. An earlier failure of another node would already have
+    // stopped the plan.
     if plan.goes_forward() && host.is_some_and(|name| !plan.nodes.get(name).is_some_and(has_failed))
     {
         return Ok(());
@@ -201,8 +219,8 @@ fn react(
         });
     }
     if plan.notice_until_run_ms.is_some() {
-        // Everything is rolled back when the notice ends, unless an operator says no: one node's failure
-        // must not make less of it.
+        // After a quorum loss, all nodes roll back when the notice period ends, unless an operator
+        // intervenes. One node's failure must not reduce that to a partial rollback.
         return Ok(());
     }
     let why = format!("{name} failed: {detail}");
@@ -219,18 +237,19 @@ fn react(
         OnNodeFailure::Pause if plan.status == Status::InProgress => {
             return pause(state, context, plan.id, why);
         }
-        // It said that its canaries are well.
+        // Replace the pause reason, which still says that the canaries are healthy.
         OnNodeFailure::Pause if plan.canary == Canary::Waits => {
             state.plan_mut(plan.id)?.detail = Some(why);
             return Ok(());
         }
         OnNodeFailure::Pause => return Ok(()),
     };
-    // A paused plan stays paused until it is resumed; what failed is rolled back then.
+    // A paused plan stays paused. The failed node is rolled back when the plan resumes.
     if matches!(plan.status, Status::Paused { .. }) && plan.canary != Canary::Waits {
         return Ok(());
     }
-    // What is on its way back goes on; it ends with a word about those that stay.
+    // Extending the rollback would discard writes. Continue the current one; its result names the
+    // nodes that remain.
     if plan.status == Status::RollingBack && !plan.written_since(&turn.scope).is_empty() {
         return Ok(());
     }
@@ -250,8 +269,9 @@ fn pause(
     })
 }
 
-/// Half of a hard fork is no place to wait: its nodes are down, or must not be reached. Whoever pauses or cancels it then,
-/// has it go back.
+/// Rolls back a hard fork that is paused or cancelled while nodes are mid-update.
+///
+/// Those nodes are stopped or drained, so waiting in that state would extend the outage.
 fn leave_no_half(state: &mut State, context: &mut Context<'_>, plan: &Plan) -> Result<(), Refusal> {
     let is_half = || {
         plan.nodes.values().any(|node| {
@@ -280,8 +300,11 @@ fn leave_no_half(state: &mut State, context: &mut Context<'_>, plan: &Plan) -> R
     turn_by_itself(state, context, plan.id, turn, why)
 }
 
-/// A node that was about to be tried again when the plan turned, and runs the plan's binary from the first
-/// try: it goes back like any other.
+/// Includes in the rollback any node that was waiting for a retry, but runs the new binary from its
+/// first attempt.
+///
+/// The node is marked as failed, because the rollback ignores waiting nodes and would leave it on
+/// the new release.
 fn count_retried_in(
     state: &mut State,
     context: &mut Context<'_>,
@@ -305,7 +328,8 @@ fn count_retried_in(
     Ok(())
 }
 
-/// It waits to be tried again and runs the plan's binary from the first try, or would when it is started.
+/// Returns whether the node is waiting for a retry and runs, or would next start, the plan's binary
+/// from its first attempt.
 fn waits_on_new(state: &State, plan: &Plan, name: &NodeName, node: &Progress) -> bool {
     let waits = matches!(
         node.status,
@@ -317,9 +341,11 @@ fn waits_on_new(state: &State, plan: &Plan, name: &NodeName, node: &Progress) ->
     waits && node.permitted && runs == new && new != old
 }
 
-/// A failed node whose database was never touched runs its rollback target: it is back already. One that never said
-/// where it would go back to was never taken, so it is where it was, healthy or not; a slot that it holds is an earlier
-/// plan's.
+/// Marks failed nodes that are still on their old binary as rolled back, which avoids an
+/// unnecessary restart.
+///
+/// A node without a rollback target never got a grant, so it is unchanged whether or not it is
+/// healthy. Any slot that it holds comes from an earlier plan.
 fn put_untouched_back(
     state: &mut State,
     context: &mut Context<'_>,
@@ -335,7 +361,7 @@ fn put_untouched_back(
             let old = node.rollback_target.as_ref().map(|target| target.digest);
             let host = state.nodes.get(*name);
             let free = host.is_some_and(|host| {
-                // What is installed runs at the next start, whatever runs now.
+                // Check the installed binary too, because it runs after the next start.
                 let seen = [host.database.digest, host.database.installed];
                 let is_where_it_was = !node.permitted || seen == [old; 2];
                 old.is_none() || (host.slot.is_none() && is_where_it_was)
@@ -354,7 +380,8 @@ fn put_untouched_back(
     Ok(())
 }
 
-/// The first nodes run the release, and a person says whether the others follow.
+/// Pauses the plan once its canary nodes are updated, so that an operator can decide whether to
+/// continue.
 fn wait_after_canary(
     state: &mut State,
     context: &mut Context<'_>,
@@ -385,7 +412,8 @@ fn wait_after_canary(
     })
 }
 
-/// A host stops staging for a plan that has ended; its generation stays used.
+/// Clears the unfinished staging intents of a plan that has ended, so that hosts stop staging.
+/// Their generations are not reused.
 fn forget_stages(state: &mut State, id: PlanId) {
     let Some(plan) = state.plans.get(&id).cloned() else {
         return;

@@ -1,5 +1,9 @@
-//! A snapshot from its proposal to its end. While the members look at the records nobody changes one, and that ends by
-//! itself, whoever dies meanwhile.
+//! The life cycle of a state snapshot, which proves that a majority of voters held the same
+//! operator-managed state. It is unrelated to Raft snapshots.
+//!
+//! A snapshot waits until the cluster is idle, and then raises a write fence that blocks changes to
+//! that state while the members hash it. It completes when a majority reports the same digest. The
+//! fence expires after `FENCE_MAX`, so a failed member cannot block writes indefinitely (I19).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter::once;
@@ -18,7 +22,7 @@ use crate::journal::fact::Fact;
 use crate::plans::plan::Plan;
 use crate::snapshots::{Snapshot, Status};
 
-/// The snapshot for which records stay as they are.
+/// Returns the snapshot whose write fence is up, if any.
 pub fn fence(state: &State) -> Option<&Snapshot> {
     state.snapshots.open().find(|snapshot| snapshot.is_fenced())
 }
@@ -32,7 +36,7 @@ pub fn check_fence(state: &State) -> Result<(), Refusal> {
     }
 }
 
-/// The snapshot whose fence went up with this entry.
+/// Returns the snapshot whose fence was raised by the entry at `index`, if any.
 pub fn begun_at(state: &State, index: u64) -> Option<SnapshotId> {
     let begun =
         |status: &Status| matches!(status, Status::Fenced { index: at, .. } if *at == index);
@@ -41,13 +45,17 @@ pub fn begun_at(state: &State, index: u64) -> Option<SnapshotId> {
         .map(|snapshot| snapshot.id)
 }
 
-/// Level-triggered, as what follows from the state always is.
+/// Proposes an automatic snapshot if one is due, ends those that are decided or overdue, and raises
+/// the next fence.
+///
+/// Runs after every accepted command, and depends only on the current state.
 pub fn settle(state: &mut State, context: &mut Context<'_>) {
     let since = state.head.snapshot_identity_epoch;
     let epochs = state.head.identity_epoch.saturating_sub(since);
     let cluster = state.head.cluster.as_ref();
     let every = cluster.map_or(0, |cluster| cluster.settings.snapshot_every);
-    // As a plan begins to stage: then no script is about to make or execute one, and would meet the fence.
+    // A snapshot that is due by plan count waits for an active plan. A script is then unlikely to
+    // be creating or executing one, which the fence would reject.
     let plans = state
         .head
         .next_plan
@@ -55,7 +63,7 @@ pub fn settle(state: &mut State, context: &mut Context<'_>) {
     let is_due = epochs >= every || (plans >= SNAPSHOT_EVERY_PLANS && state.live_plan().is_some());
     if every > 0 && is_due && state.snapshots.open().next().is_none() {
         let next = ProposeSnapshot::default();
-        // It is the first that waits, so nothing speaks against it.
+        // No other snapshot is open, so the proposal cannot be refused.
         let _ = next.open(state, context, "the cluster".to_owned());
     }
     let open: Vec<Snapshot> = state.snapshots.open().cloned().collect();
@@ -84,6 +92,10 @@ pub fn settle(state: &mut State, context: &mut Context<'_>) {
     }
 }
 
+/// Returns the snapshot's final status, or `None` if it is still undecided.
+///
+/// The result depends only on the digests in the log. Using this member's own digest would make a
+/// diverged member compute a different result.
 fn ended(state: &State, snapshot: &Snapshot) -> Option<Status> {
     let text = state.stored_text();
     let aborted = |why: String| Some(Status::Aborted { why });
@@ -134,6 +146,8 @@ fn ended(state: &State, snapshot: &Snapshot) -> Option<Status> {
     }
 }
 
+/// Gives the snapshot its final status and records it in the journal. A completed snapshot also
+/// prunes old plans and snapshots.
 pub fn end(state: &mut State, context: &mut Context<'_>, snapshot: &Snapshot, status: Status) {
     match &status {
         Status::Committed { digest, .. } => {
@@ -155,7 +169,8 @@ pub fn end(state: &mut State, context: &mut Context<'_>, snapshot: &Snapshot, st
     }
 }
 
-/// Who holds these records, and then each who holds others.
+/// Returns a fact that lists the members that agree on the digest, followed by one fact for each
+/// member that differs.
 fn completed(state: &State, snapshot: &Snapshot, digest: Digest) -> Vec<Fact> {
     let holds = |node: &NodeName| snapshot.found.get(node) == Some(&digest);
     let (members, others): (Vec<_>, Vec<_>) = snapshot.found.keys().cloned().partition(holds);
@@ -180,7 +195,7 @@ fn completed(state: &State, snapshot: &Snapshot, digest: Digest) -> Vec<Fact> {
         .collect()
 }
 
-/// What nobody goes back to any more, and what later snapshots prove as well.
+/// Deletes plans that are too old to roll back, and snapshots that newer ones supersede.
 fn forget(state: &mut State) {
     let since = state.head.clock.wall_ms.saturating_sub(ROLLBACK_WINDOW.0);
     let newest = |count: usize| -> BTreeSet<PlanId> {
@@ -188,7 +203,9 @@ fn forget(state: &mut State) {
         ids.take(count).copied().collect()
     };
     let (mut newest, recent) = (newest(PLANS_KEPT), newest(RECENT_PLANS_KEPT));
-    // Only its plan says that a release changed the data for good, or that one was tried that is still on offer.
+    // Keep the plans that are the only record that a release converted data, or that a release on
+    // offer was already tried. Without them, an unsafe rollback or a repeated automatic update
+    // would be allowed.
     let offers = state
         .repositories
         .values()

@@ -1,5 +1,8 @@
-//! Where a group of nodes stands with the newest release that is to run there: what runs, and what is under way. Both are
-//! decided together, so that no answer shows one of them with what the other was before.
+//! Computes the status of a scope (a group of nodes): whether its nodes run the latest release, and
+//! which operation is in progress.
+//!
+//! Both values come from the same state, so a response never combines a new value of one with an
+//! old value of the other.
 
 use std::collections::BTreeSet;
 
@@ -29,7 +32,8 @@ pub enum Transition {
     RollingBack,
 }
 
-/// Every edge of the transition: from, event, to. The diagram and the coverage come from here.
+/// Every change of `Transition`, as (from, event, to). The documentation diagram and the coverage
+/// test use this table.
 #[cfg(any(test, feature = "testing"))]
 pub const EDGES: &[(&str, &str, &str)] = &[
     ("Idle", "create", "AwaitingCutover"),
@@ -46,8 +50,10 @@ pub const EDGES: &[(&str, &str, &str)] = &[
     ("RollingBack", "end", "CuttingOver"),
 ];
 
-/// Every edge of residency × transition while it is about one update. What runs on a host may change at any time, by
-/// anybody's hand. With another update the scope is judged by another release, and begins anew.
+/// Every change of the pair (`Residency`, `Transition`) during one update, as (from, event, to).
+///
+/// A host's binary can be changed externally, so a report can change the residency in any state. A
+/// new update compares the scope with a different release, and starts over.
 #[cfg(any(test, feature = "testing"))]
 #[rustfmt::skip]
 pub const PRODUCT: &[(&str, &str, &str)] = &[
@@ -95,14 +101,18 @@ pub const PRODUCT: &[(&str, &str, &str)] = &[
     ("TargetOnly_RollingBack", "report", "Coexisting_RollingBack"),
 ];
 
+/// The status of a group of nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Standing {
     pub residency: Residency,
     pub transition: Transition,
 }
 
-/// Which plan says where these nodes stand, and the update whose release they are judged by. What goes back counts before
-/// what is rolled, that before what waits, and that before what is over.
+/// Returns the plan that determines the nodes' `Transition`, and the update whose release
+/// determines their `Residency`.
+///
+/// A rollback takes precedence, then an active update, then a pending plan, then a plan that has
+/// ended.
 pub fn decisive<'a>(
     state: &'a State,
     nodes: &BTreeSet<NodeName>,
@@ -128,7 +138,7 @@ pub fn decisive<'a>(
 }
 
 impl Standing {
-    /// As in [`PRODUCT`].
+    /// Returns the name of this status in `PRODUCT`.
     #[cfg(any(test, feature = "testing"))]
     pub fn name(self) -> String {
         format!("{:?}_{:?}", self.residency, self.transition)

@@ -1,4 +1,5 @@
-//! How a plan becomes live, for `ExecutePlan` and `RollBackPlan`.
+//! Creates and starts plans, and checks whether a plan can start now. Used by every command that
+//! does either.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +21,7 @@ use crate::plans::progress::Progress;
 use crate::plans::spec::{Binary, Kind, Release};
 use crate::plans::strategy::Strategy;
 
-/// Adds a Pending plan.
+/// Adds a pending plan and returns its ID.
 pub fn add(
     state: &mut State,
     context: &mut Context<'_>,
@@ -77,7 +78,7 @@ pub fn add(
     id
 }
 
-/// Every node has a target of its own.
+/// Sets a separate target binary for each node, as restart and rollback plans need.
 pub fn lead_to(
     state: &mut State,
     id: PlanId,
@@ -95,7 +96,7 @@ pub fn lead_to(
     Ok(())
 }
 
-/// Makes the plan live and gives each node its stage intent.
+/// Makes the plan active, and tells each node's host to stage its target binary.
 pub fn start(
     state: &mut State,
     context: &mut Context<'_>,
@@ -120,7 +121,7 @@ pub fn start(
             plan.nodes.insert(name.clone(), Progress::new(run_ms));
         }
         match state.plan(id)?.kind {
-            // There is nothing to fetch.
+            // A drain has nothing to stage.
             Kind::Drain => move_node(state, context, id, name, |status| status.staged())?,
             Kind::Update | Kind::Restart | Kind::Rollback => stage(state, id, name)?,
         }
@@ -128,7 +129,8 @@ pub fn start(
     Ok(())
 }
 
-/// Gives a node a new generation that stages the plan's binary.
+/// Gives the node a new generation with an intent to stage (fetch and verify) its target. A slot
+/// left from an earlier plan passes to this one.
 pub fn stage(state: &mut State, id: PlanId, name: &NodeName) -> Result<(), Refusal> {
     let plan = state.plan(id)?;
     let Some(target) = plan.target_of(name) else {
@@ -171,8 +173,10 @@ pub fn stage(state: &mut State, id: PlanId, name: &NodeName) -> Result<(), Refus
     Ok(())
 }
 
-/// Several plans may be live where each has nodes of its own. They share the cluster's slots. Of a hard fork, and while
-/// somebody works on a host, there is none beside.
+/// Rejects a plan that conflicts with an active one.
+///
+/// Active plans share the cluster's slots but must not share nodes, because each would overwrite
+/// the other's intents. A hard fork or a drain must be the only active plan.
 pub fn apart(
     state: &State,
     kind: Kind,
@@ -195,11 +199,11 @@ pub fn no_live_plan(state: &State) -> Result<(), Refusal> {
         .map_or(Ok(()), |live| Err(Refusal::PlanLive { plan: live.id }))
 }
 
-/// What replicated state says against starting a plan for these nodes now, all of it.
+/// Checks that a plan for these nodes can start now, and reports every obstacle.
 ///
-/// A node that is out of service since an earlier plan blocks every other, and not its own way out: the release that
-/// keeps it down was on it when its plan was cancelled, its host had nothing more to do, and `rollback` was refused
-/// because of the very node that it was typed for.
+/// A node that an earlier plan left out of service blocks new plans, unless they include it and its
+/// host is idle. Without that exception, the node would block the very rollback that replaces the
+/// release that keeps it down.
 pub fn ready_to_start(state: &State, names: &BTreeSet<NodeName>) -> Result<(), Refusal> {
     let mut blocked = Vec::new();
     if state.head.membership.is_changing() {

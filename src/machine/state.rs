@@ -1,4 +1,5 @@
-//! The whole replicated state: the head, and tables of rows. What lies on disk is the same rows.
+//! The replicated cluster state: one metadata row (`head`) and a set of tables. The same rows are
+//! stored on disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -59,55 +60,59 @@ state! {
     uploads: Uploaded,
 }
 
-/// Everything small; one row.
+/// The part of the state that is not in a table. It is stored as one row.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Head {
     pub cluster: Option<Cluster>,
     pub clock: Clock,
     pub term: Term,
     pub membership: Membership,
+    /// The number of plans created so far, which is also the newest plan's ID.
     pub next_plan: u64,
     pub next_member: u64,
+    /// The index of the last applied log entry.
     pub applied: u64,
     pub journal: JournalHead,
     #[serde(default)]
     pub version: version::Cluster,
     #[serde(default)]
     pub next_snapshot: u64,
-    /// That ended with the newest snapshot.
+    /// The snapshot epoch of the newest completed state snapshot.
     #[serde(default)]
     pub snapshot_epoch: u64,
-    /// Of who is who: it ends when a member, an administrator or the trusted root changes.
+    /// Increases when the members, the administrators or the trusted repository change.
     #[serde(default)]
     pub identity_epoch: u64,
-    /// Administrators, by the word of the approvers.
+    /// The number of administrator replacements accepted so far. Approvers sign it, so their
+    /// signatures cannot be replayed.
     #[serde(default)]
     pub admins_replaced: u64,
-    /// Of those, the ones that wait for their epoch.
+    /// The administrator replacements that are waiting for their identity epoch.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub replacements: Vec<replacement::Replacement>,
-    /// When the newest snapshot was proposed.
+    /// The identity epoch when the newest state snapshot was proposed.
     #[serde(default)]
     pub snapshot_identity_epoch: u64,
-    /// And how many plans had been made by then.
+    /// The number of plans that had been created when the newest state snapshot was proposed.
     #[serde(default)]
     pub snapshot_plan: u64,
-    /// Of every key that has none of its own, or a lower one.
+    /// The minimum cache epoch of all keys. A key can have a higher one in `floors`.
     #[serde(default)]
     pub cache_floor: u64,
-    /// The entry of the newest cache invalidation.
+    /// The log index of the newest cache invalidation.
     #[serde(default)]
     pub invalidated: u64,
-    /// While the cluster's CA is being replaced.
+    /// The CA rotation in progress, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub authority: Option<Replacement>,
-    /// By whoever has nothing rolled for a while.
+    /// The holds on rolling updates, by holder. May include expired ones.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub holds: BTreeMap<String, Hold>,
-    /// How many plans have turned, by the code of what made them. Plans are forgotten; this only grows.
+    /// The number of rollbacks started, by failure class. The counts only increase, even when old
+    /// plans are pruned.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub turned: BTreeMap<String, u64>,
-    /// Up to which place of the journal people were told of events.
+    /// The journal position (log index, ordinal) up to which notifications have been sent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub notified: Option<(u64, u32)>,
     /// The applied index at which this member migrated from stored format 1. It differs between
@@ -119,25 +124,31 @@ pub struct Head {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Cluster {
     pub id: String,
+    /// Increases each time the cluster is recovered from a single member.
     pub incarnation: u64,
     pub settings: Settings,
 }
 
+/// The two replicated clocks. They advance only through the leader's timestamps in the log.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Clock {
-    /// Stands nearly still through outages.
+    /// Run time, used for deadlines. It nearly stops during an outage, so that the outage does not
+    /// cause timeouts.
     pub run_ms: u64,
-    /// Never goes back.
+    /// Wall time, used for timestamps, expiry and windows. It never decreases.
     pub wall_ms: u64,
 }
 
+/// State that is reset at the start of each Raft term.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Term {
     pub number: u64,
     pub leader: Option<MemberId>,
+    /// Whether the term's `OpenTerm` has been applied.
     pub opened: bool,
     pub handoff_tries: u32,
-    /// Three tries failed, or there was no target: the leader's node may be taken all the same.
+    /// Whether the leadership transfer has failed for this term. The leader's node can then be
+    /// updated without one.
     pub handoff_failed: bool,
 }
 
@@ -145,10 +156,11 @@ pub struct Term {
 pub struct Membership {
     pub voters: BTreeSet<MemberId>,
     pub members: BTreeSet<MemberId>,
+    /// Whether Raft is in a joint configuration.
     pub joint: bool,
-    /// A change that is announced and neither committed nor given up.
+    /// The change that `OpenMembership` announced, until it is committed or abandoned.
     pub opened: Option<Change>,
-    /// Learners by an operator's word: they get their vote back by another, not by themselves.
+    /// The members that an operator demoted to learners. They are never promoted automatically.
     #[serde(default)]
     pub demoted: BTreeSet<MemberId>,
 }
@@ -163,7 +175,7 @@ pub struct JournalHead {
     pub pruned: u64,
 }
 
-/// A write that came with an idempotency key, and what came of it.
+/// An accepted write that had an idempotency key, and its reply.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Request {
     pub actor: Principal,
@@ -172,12 +184,12 @@ pub struct Request {
     pub reply: Reply,
 }
 
-/// What applying a command gives its proposer.
+/// The result of an accepted command, which is returned to its proposer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Reply {
     Done,
-    /// The repeated act changed nothing.
+    /// The command was valid but changed nothing, usually because it was repeated.
     Unchanged,
     Plan {
         id: PlanId,
@@ -214,28 +226,33 @@ impl Membership {
 }
 
 impl State {
-    /// Plans that are at work, however many ended before them.
+    /// Returns the active plans, which have started and not ended. The cost does not grow with the
+    /// number of finished plans.
     pub fn live_plans(&self) -> impl Iterator<Item = &Plan> {
         self.plans.open().filter(|plan| plan.status.is_live())
     }
 
-    /// One that is live, if any is; `machine::starting` says which may be beside each other.
+    /// Returns the oldest active plan, if any. `plan_start::check_no_conflict` defines which plans
+    /// can be active together.
     pub fn live_plan(&self) -> Option<&Plan> {
         self.live_plans().next()
     }
 
-    /// The live plan that this node is part of.
+    /// Returns the active plan that includes this node.
     pub fn live_plan_of(&self, node: &NodeName) -> Option<&Plan> {
         self.live_plans().find(|plan| plan.nodes.contains_key(node))
     }
 
-    /// For those who change the plans while they go through them.
+    /// Returns the IDs of the active plans, for callers that change the state while they iterate.
     pub fn live_plan_ids(&self) -> Vec<PlanId> {
         self.live_plans().map(|plan| plan.id).collect()
     }
 
-    /// A deadline in `run` time is pending: a plan moves, a notice runs, a node is in hand, or a snapshot is taken. Then a tick is
-    /// committed each second.
+    /// Returns whether a run-time deadline is pending, in which case the leader commits a tick
+    /// every second.
+    ///
+    /// That is the case while a plan is running, a rollback notice is counting down, a node of an
+    /// active plan may be down, or a state snapshot is open.
     pub fn waits_for_run(&self) -> bool {
         let moves = |plan: &Plan| {
             let moving = matches!(plan.status, Status::InProgress | Status::RollingBack);
@@ -273,12 +290,13 @@ impl State {
         self.nodes.values().find(|node| node.member == member)
     }
 
-    /// Who acts, as it is recorded: by the name that people know, which outlives the node and the token.
+    /// Returns the actor's name as it is stored. The name stays readable after the node or token is
+    /// removed.
     pub fn name_of(&self, actor: &Principal) -> String {
         self.name_at(actor, None)
     }
 
-    /// `likely`: the node to look at before all others.
+    /// Like `name_of`, but checks the node `likely` first to avoid a scan of all nodes.
     pub fn name_at(&self, actor: &Principal, likely: Option<&NodeName>) -> String {
         let likely = likely.and_then(|name| self.nodes.get(name));
         let mut nodes = likely.into_iter().chain(self.nodes.values());
@@ -300,21 +318,21 @@ impl State {
         }
     }
 
-    /// Nodes that hold a slot, but for `except`.
+    /// Returns the nodes other than `except` that hold a slot, and so may be down.
     pub fn slots_besides<'a>(&'a self, except: &'a NodeName) -> impl Iterator<Item = &'a Node> {
         self.nodes
             .values()
             .filter(move |node| node.slot.is_some() && node.name != *except)
     }
 
-    /// Nodes that hold no slot, but for `except`: those a gate may count on.
+    /// Returns the nodes other than `except` that hold no slot. Only these can count as available.
     pub fn slots_free_nodes<'a>(&'a self, except: &'a NodeName) -> impl Iterator<Item = &'a Node> {
         self.nodes
             .values()
             .filter(move |node| node.slot.is_none() && node.name != *except)
     }
 
-    /// From which epoch on a value that is cached under this key may be served.
+    /// Returns the minimum cache epoch that a value needs to be served under this key.
     pub fn cache_floor(&self, key: &str) -> u64 {
         let own = self.floors.get(&key.to_owned()).map(|floor| floor.epoch);
         own.unwrap_or(0).max(self.head.cache_floor)
@@ -364,7 +382,7 @@ impl Row for Request {
     }
 }
 
-/// One at most: releases come from one place.
+/// The cluster trusts at most one repository, so the key is `()`.
 impl Row for Repository {
     type Key = ();
     const KIND: &'static str = "repository";

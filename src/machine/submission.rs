@@ -1,4 +1,7 @@
-//! What lies in the log: a command, who asked for it and why, and the leader's two clocks.
+//! The payload of a Raft log entry: a command, its actor and reason, and the leader's timestamps.
+//!
+//! The timestamps drive the replicated clocks. Run time measures deadlines, and nearly stops during
+//! an outage.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,18 +14,21 @@ use crate::base::limits::RUN_STEP_MAX;
 pub struct Submission {
     /// The leader's monotonic time since it applied or stamped the previous entry, whichever was later.
     pub elapsed_ms: u64,
-    /// How much of that `run` may advance at most, where entries not yet applied took the rest.
+    /// A cap on how much of `elapsed_ms` counts as run time. Set if earlier unapplied entries have
+    /// used part of `RUN_STEP_MAX`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub run_ms: Option<u64>,
-    /// The time that the wall clocks of a majority have reached: for windows, expiry and the journal only.
+    /// The time that the wall clocks of a majority have reached. Used only for windows, expiry and
+    /// the journal.
     pub wall_ms: u64,
     pub actor: Principal,
     pub reason: Option<String>,
-    /// Makes a write safe to retry.
+    /// The idempotency key, which makes the write safe to retry.
     pub request: Option<RequestKey>,
     pub command: Command,
 }
 
+/// An idempotency key, with a digest that detects its reuse for a different request.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct RequestKey {
     pub key: String,
@@ -30,7 +36,7 @@ pub struct RequestKey {
     pub body: Digest,
 }
 
-/// Where the entry stands in the log.
+/// An entry's index in the log, with its term and that term's leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Position {
     pub index: u64,
@@ -38,9 +44,11 @@ pub struct Position {
     pub leader: crate::base::ids::MemberId,
 }
 
-/// How much of `elapsed_ms`, the time since this member applied or stamped its newest entry, `run` may advance: it
-/// goes on for one step after what was applied last, however many entries wait since, so that it nearly stands still
-/// in an outage. `None`: all of it.
+/// Computes `Submission::run_ms` for a new entry. Returns `None` if no extra cap is needed.
+///
+/// `elapsed_ms` is the time since this member last applied or stamped an entry. Run time advances
+/// at most `RUN_STEP_MAX` past the last applied entry, however many entries are pending. Otherwise
+/// the entries queued during an outage would exhaust the hosts' deadlines as soon as they commit.
 pub fn run_ms(elapsed_ms: u64, since_applied_ms: u64) -> Option<u64> {
     let told_ms = since_applied_ms.saturating_sub(elapsed_ms);
     let counts_ms = since_applied_ms.min(RUN_STEP_MAX.0).saturating_sub(told_ms);
@@ -51,18 +59,19 @@ pub fn run_ms(elapsed_ms: u64, since_applied_ms: u64) -> Option<u64> {
 mod tests {
     use super::*;
 
-    /// Found by seed 1035539: what waited for a majority 17 s long made a host late as soon as it was applied.
+    /// Entries that waited 17 s for a majority must not make a host miss its deadline when they are
+    /// applied.
     #[test]
     fn run_goes_on_for_one_step_after_what_was_applied() {
-        // Nothing waits: all of it counts, and `apply` takes a step of it.
+        // No entry is pending, so there is no cap. `apply` limits the step itself.
         for elapsed_ms in [0, 900, 2_000, 60_000] {
             assert_eq!(run_ms(elapsed_ms, elapsed_ms), None);
         }
-        // Another entry told of the first second.
+        // A pending entry already covers the first second.
         assert_eq!(run_ms(800, 1_800), None);
         assert_eq!(run_ms(1_500, 2_500), Some(1_000));
         assert_eq!(run_ms(60_000, 61_000), Some(1_000));
-        // Those before it told of the whole step.
+        // Pending entries already cover the whole step.
         assert_eq!(run_ms(1_000, 3_000), Some(0));
         assert_eq!(run_ms(4_000, 17_000), Some(0));
         assert_eq!(run_ms(0, 17_000), None);

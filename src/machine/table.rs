@@ -1,5 +1,8 @@
-//! One table of the replicated state: rows by key, which of them changed, and which are not done yet. It writes and
-//! reads its own rows, so that a new table is one line in `state`.
+//! A table of the replicated state.
+//!
+//! A table tracks which rows changed, so that only those are written, and which rows are open
+//! (unfinished), so that old rows add no work. It encodes and decodes its own rows, so a new table
+//! needs only a `Row` implementation and one line in `state!`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
@@ -10,37 +13,41 @@ use serde::de::DeserializeOwned;
 use crate::base::packed;
 use crate::base::shared::Map;
 
-/// A changed row as it lies in the store; `None` deletes it.
+/// The key and new value of a changed row. `None` deletes the row.
 pub type Change = (Vec<u8>, Option<Vec<u8>>);
 
 /// A row's key and value in the store.
 pub type Stored = (Vec<u8>, Vec<u8>);
 
+/// A type that can be stored in a `Table`, under the key `KIND/name`.
 pub trait Row: Clone + Serialize + DeserializeOwned {
     type Key: Ord + Clone;
-    /// What its rows are called in the store, before the slash.
+    /// The prefix of this table's keys in the store.
     const KIND: &'static str;
 
     fn key(&self) -> Self::Key;
 
-    /// The row's name in the store, after the slash.
+    /// Returns the part of the row's stored key that follows the slash.
     fn name(key: &Self::Key) -> String;
 
-    /// False for what is kept but never worked on again. Only the others are looked through at every entry.
+    /// Returns whether the row is unfinished. `Table::open` visits only these rows.
     fn is_open(&self) -> bool {
         false
     }
 
-    /// True for a row that is too large to be written whole at each change. Its parts lie below its own key.
+    /// Returns whether the row is too large to rewrite on every change. Its parts are then stored
+    /// under `KIND/name/part`.
     fn has_parts(&self) -> bool {
         false
     }
 
-    /// What the store must change to hold `now`, by what follows the row's key. `before`: as it was written, if in parts.
+    /// Returns the writes that store `now`, with keys relative to the row's key. `before` is the
+    /// previously written row, if it had parts.
     fn changes(_before: Option<&Self>, now: Option<&Self>) -> Result<Vec<Change>, String> {
         Ok(vec![(Vec::new(), now.map(encode).transpose()?)])
     }
 
+    /// Decodes one stored part into the row.
     fn read_part(&mut self, name: &str, _value: &[u8]) -> Result<(), String> {
         Err(format!("unexpected part {name} in a {} row", Self::KIND))
     }
@@ -49,9 +56,10 @@ pub trait Row: Clone + Serialize + DeserializeOwned {
 #[derive(Debug, Clone)]
 pub struct Table<R: Row> {
     rows: Map<R::Key, R>,
-    /// Changed since the rows were last written; of those with parts, what they were then.
+    /// The keys changed since the last write, with the previous value of each row that had parts.
     touched: BTreeMap<R::Key, Option<R>>,
-    /// Every open row, and perhaps some that were open before the rows were last written.
+    /// The keys of all open rows. It can also hold rows that were changed since the last write and
+    /// are not open.
     open: BTreeSet<R::Key>,
 }
 
@@ -68,7 +76,7 @@ impl<R: Row> Table<R> {
     pub fn get_mut(&mut self, key: &R::Key) -> Option<&mut R> {
         self.rows.get(key)?;
         self.touch(key);
-        // Whoever changes it may open it again.
+        // The caller may reopen the row.
         self.open.insert(key.clone());
         self.rows.get_mut(key)
     }
@@ -86,7 +94,7 @@ impl<R: Row> Table<R> {
         self.rows.remove(key)
     }
 
-    /// Before it is changed.
+    /// Marks a row as changed. Call it before the change, so that it can save the previous value.
     fn touch(&mut self, key: &R::Key) {
         if !self.touched.contains_key(key) {
             let written = self.rows.get(key).filter(|row| row.has_parts());
@@ -94,7 +102,7 @@ impl<R: Row> Table<R> {
         }
     }
 
-    /// Keeps the rows of which this is true.
+    /// Removes the rows for which `keep` returns false.
     pub fn retain(&mut self, keep: impl Fn(&R) -> bool) {
         let gone = self.rows.iter().filter(|(_, row)| !keep(row));
         let gone: Vec<R::Key> = gone.map(|(key, _)| key.clone()).collect();
@@ -103,7 +111,7 @@ impl<R: Row> Table<R> {
         }
     }
 
-    /// The open rows in key order, however many others there are.
+    /// Returns the open rows in key order, without visiting the others.
     pub fn open(&self) -> impl DoubleEndedIterator<Item = &R> {
         let rows = self.open.iter().filter_map(|key| self.rows.get(key));
         rows.filter(|row| row.is_open())
@@ -137,7 +145,7 @@ impl<'a, R: Row> IntoIterator for &'a Table<R> {
     }
 }
 
-/// What was written when is no part of what a table says.
+/// Compares only the rows, and ignores change tracking.
 impl<R: Row + PartialEq> PartialEq for Table<R> {
     fn eq(&self, other: &Self) -> bool {
         self.rows == other.rows
@@ -152,16 +160,17 @@ impl<R: Row> FromIterator<R> for Table<R> {
     }
 }
 
-/// A table of whatever rows, for those who write and read them all.
+/// A type-erased table, for code that reads or writes all tables.
 pub trait Rows {
     fn kind(&self) -> &'static str;
 
-    /// The rows that changed since the last call.
+    /// Returns the rows that changed since the last call.
     fn take_changes(&mut self) -> Result<Vec<Change>, String>;
 
     fn all(&self) -> Result<Vec<Stored>, String>;
 
-    /// Takes in a row and gives the key that it has by what it says. Rows come in the order of their keys.
+    /// Loads a stored row, and returns the key that its content implies. Rows must be loaded in key
+    /// order.
     fn read(&mut self, key: &str, value: &[u8]) -> Result<Vec<u8>, String>;
 }
 
@@ -199,7 +208,8 @@ impl<R: Row> Rows for Table<R> {
             return row.read_part(name, value).map(|()| key.into());
         }
         let row: R = decode(key, value)?;
-        // One that an earlier build wrote whole is written anew, in parts.
+        // If an earlier build stored a large row whole, leave it marked as changed so that it is
+        // rewritten in parts.
         let (key, is_written) = (row.key(), !row.has_parts());
         self.insert(row);
         if is_written {
@@ -209,6 +219,7 @@ impl<R: Row> Rows for Table<R> {
     }
 }
 
+/// Prefixes the relative keys of `changes` with the row's stored key.
 fn below<R: Row>(key: &R::Key, changes: Vec<Change>) -> impl Iterator<Item = Change> {
     let key = stored_key::<R>(key);
     changes

@@ -1,4 +1,4 @@
-//! A snapshot is not taken after all; whoever waited for its fence may write again.
+//! Aborts a state snapshot at an operator's request, which lifts its write fence.
 
 use serde::{Deserialize, Serialize};
 

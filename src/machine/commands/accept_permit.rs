@@ -1,4 +1,8 @@
-//! A host's permit to disrupt. The leader appended it while its gates held; here everything replicated is checked.
+//! Accepts a host's request for a permit: a short lease to drain, restart or start its database.
+//!
+//! The leader appends the request only if its own health checks pass. Every member then checks it
+//! against the replicated state. An accepted restart permit is the node's commit point, after which
+//! only a rollback undoes the update.
 
 use serde::{Deserialize, Serialize};
 
@@ -14,7 +18,10 @@ use crate::machine::permits::may_permit;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Reply, State};
 
-/// Drain or restart: what the host may do next.
+/// A permit request from the node's host.
+///
+/// A drain permit also needs a recent grant from the current term. Otherwise a host could take its
+/// node out of rotation based on health samples that are no longer true.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AcceptPermit {
     pub node: NodeName,

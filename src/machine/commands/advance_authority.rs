@@ -1,4 +1,7 @@
-//! The replacement of the cluster's CA enters its next phase, once every member has done what the present one asks.
+//! Advances the rotation of the cluster's CA to its next phase, once every member has completed the
+//! current one.
+//!
+//! This keeps members at most one phase apart, so none of them rejects another's certificate.
 
 use std::collections::BTreeSet;
 
@@ -14,9 +17,9 @@ use crate::machine::state::{Reply, State};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AdvanceAuthority {
-    /// What they have done.
+    /// The CA and phase that the members have completed.
     pub step: Step,
-    /// Those whom the leader heard say so within `HEALTH_AGE_MAX`.
+    /// The nodes that reported completing it within the last `HEALTH_AGE_MAX`.
     pub ready: BTreeSet<NodeName>,
 }
 
@@ -34,7 +37,8 @@ impl Apply for AdvanceAuthority {
         let Some(known) = state.head.authority.as_ref().filter(|it| it.step == *step) else {
             return stale("the CA rotation is no longer in this phase");
         };
-        // A host that joined after the leader looked would be shown certificates that it does not trust.
+        // A host may have joined after the leader decided. Advancing would present it with
+        // certificates that it does not trust.
         if state.nodes.keys().any(|node| !ready.contains(node)) {
             return stale("a member has not completed this phase of the CA rotation");
         }

@@ -1,4 +1,8 @@
-//! Somebody ends the epoch of who is who: what was begun in it, and has not ended, does not count.
+//! Starts a new identity epoch at an operator's request.
+//!
+//! The identity epoch normally advances when the members, administrators or trusted repository
+//! change. Advancing it aborts unfinished state snapshots, and invalidates hard forks and
+//! irreversible plans that have not disrupted a node yet.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,7 +14,7 @@ use crate::machine::state::{Reply, State};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AdvanceEpoch {
-    /// The one that is to end: said twice, it ends once.
+    /// The epoch to end. Naming it makes the command idempotent.
     pub from: u64,
 }
 

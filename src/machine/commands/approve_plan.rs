@@ -1,4 +1,8 @@
-//! An approver says yes to a plan that somebody else made.
+//! Records an approver's signature on a pending plan.
+//!
+//! Every member verifies the signature, so the member that accepted the request cannot forge an
+//! approval. The plan's creator cannot approve it, which keeps one person from rolling a release
+//! alone (I16).
 
 use serde::{Deserialize, Serialize};
 
@@ -18,9 +22,9 @@ use crate::releases::certificate::is_by;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ApprovePlan {
     pub plan: PlanId,
-    /// Of what was looked at.
+    /// The revision that the approver reviewed.
     pub revision: u64,
-    /// Over [`statement`].
+    /// The approver's signature over `approval::statement`.
     pub signature: Base64,
 }
 
@@ -83,7 +87,8 @@ impl Apply for ApprovePlan {
         ) {
             return refused("the signature does not match this token's key or this plan");
         }
-        // One key is one person, however many tokens it has.
+        // Count each key once, so that one approver cannot supply several approvals through several
+        // tokens.
         if approvals::given(state, plan).any(|approval| approval.key == key) {
             return Ok(Reply::Unchanged);
         }

@@ -1,4 +1,7 @@
-//! A member says what it found the records to be when the fence went up.
+//! Records a member's signed digest for a state snapshot.
+//!
+//! The digest covers the operator-managed state as of the entry that raised the write fence.
+//! `snapshots::settle` completes the snapshot when a majority of voters report the same digest.
 
 use serde::{Deserialize, Serialize};
 
@@ -15,8 +18,9 @@ use crate::snapshots::{Signed, Status, statement};
 pub struct ApproveSnapshot {
     pub snapshot: SnapshotId,
     pub node: NodeName,
+    /// The digest that the member computed.
     pub found: Digest,
-    /// Needed where the member's key is on record.
+    /// The member's signature. Required if the cluster state records the member's key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub signed: Option<Signed>,
 }
@@ -26,7 +30,8 @@ impl Apply for ApproveSnapshot {
         Who::Host(&self.node)
     }
 
-    /// Also after its end: who holds other records is found out then, too.
+    /// Also accepts a digest after the snapshot has completed, so that a slow member with diverged
+    /// state is still detected.
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
         self.check_signature(state)?;
         let snapshot = state.snapshots.get_mut(&self.snapshot);
@@ -56,14 +61,15 @@ impl Apply for ApproveSnapshot {
 }
 
 impl ApproveSnapshot {
-    /// What its member has to sign; `None` where there is no such snapshot.
+    /// Returns the text that the member must sign, or `None` if the snapshot does not exist.
     pub fn statement(&self, state: &State) -> Option<String> {
         let cluster = &state.head.cluster.as_ref()?.id;
         let epoch = state.snapshots.get(&self.snapshot)?.epoch;
         Some(statement(cluster, self.snapshot, epoch, &self.found))
     }
 
-    /// The leader writes every entry. Without this it could speak for a majority.
+    /// Verifies the member's signature. The leader writes every entry, so without this check it
+    /// could forge the digests of a majority.
     fn check_signature(&self, state: &State) -> Result<(), Refusal> {
         let Some(statement) = self.statement(state) else {
             return Ok(());

@@ -1,4 +1,4 @@
-//! An operator lets plans act on a node that was adopted: until then it is only watched.
+//! Arms an adopted node, so that plans can include it. Until then the node is observe-only.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,8 @@
-//! Ends a plan where it is: nodes before their boundary are put back, the others finished.
+//! Cancels a plan without rolling it back.
+//!
+//! A node in progress is reverted if it has no restart permit yet, and finishes its update
+//! otherwise. An active plan is only marked as cancelling here; `settle` ends it once no node is in
+//! progress.
 
 use serde::{Deserialize, Serialize};
 

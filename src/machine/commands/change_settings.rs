@@ -1,4 +1,7 @@
-//! An administrator changes what all members must agree on.
+//! Changes the cluster-wide settings.
+//!
+//! The required number of approvals cannot exceed the number of approvers, because no update could
+//! then start.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,13 +14,13 @@ use crate::machine::state::{Reply, State};
 use crate::plans::origins::Origins;
 use crate::plans::source;
 
-/// What is absent stays as it is.
+/// The settings to change. A field that is `None` keeps its current value.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeSettings {
     pub url_allow: Option<Vec<String>>,
-    /// An empty text: no longer any.
+    /// An empty string clears the setting.
     pub release_source: Option<String>,
-    /// An even number counts as the odd one below.
+    /// An even number acts as the next lower odd number.
     pub voters_max: Option<usize>,
     pub approvals: Option<usize>,
     pub snapshot_every: Option<u64>,

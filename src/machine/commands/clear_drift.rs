@@ -1,4 +1,5 @@
-//! An operator accepts what somebody else changed on a node: also the file that lies there may be started from now on.
+//! Accepts drift, which is a change made to a node outside aegis-updates. From then on the host may
+//! start the installed binary, although no plan verified it.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,5 @@
-//! Ends what `OpenMembership` announced. What Raft committed is in its own entries.
+//! Ends the membership change that `OpenMembership` announced. The Raft configuration itself
+//! changes in separate entries (`apply_membership`).
 
 use serde::{Deserialize, Serialize};
 
@@ -8,9 +9,11 @@ use crate::machine::commands::{Apply, Change, Who};
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Reply, State};
 
-/// A removed node leaves the state here, and its slot with it.
+/// Completing a removal deletes the node from the state and from its active plan, which also frees
+/// its slot.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CloseMembership {
+    /// Whether the change was committed, as opposed to abandoned.
     pub done: bool,
 }
 
@@ -44,7 +47,8 @@ impl Apply for CloseMembership {
     }
 }
 
-/// What an operator made a learner is not promoted by itself.
+/// Tracks the members that an operator demoted, so that the leader does not promote them again
+/// automatically.
 fn remember_demotion(state: &mut State, change: &Change) {
     let (Change::Promote { node } | Change::Demote { node } | Change::Remove { node, .. }) = change
     else {

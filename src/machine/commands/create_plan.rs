@@ -1,4 +1,4 @@
-//! Writes a plan down. It waits as Pending until somebody executes it.
+//! Validates a plan request and stores the plan as `Pending`. `ExecutePlan` starts it.
 
 use crate::base::limits::PENDING_PLANS_MAX;
 use crate::base::version::Cluster;

@@ -1,4 +1,4 @@
-//! A new token. Only its hash comes here.
+//! Creates an access token or a join token. Only the hash of its secret enters the Raft log (I23).
 
 use serde::{Deserialize, Serialize};
 
@@ -19,7 +19,7 @@ pub struct CreateToken {
     pub hash: Digest,
     pub grants: Permission,
     pub ttl_ms: u64,
-    /// The public half of its holder's key, with which approvals are signed.
+    /// The holder's public key, which verifies their approvals.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<Base64>,
 }
@@ -42,7 +42,7 @@ impl Apply for CreateToken {
             key,
         } = self;
         let now = state.head.clock.wall_ms;
-        // A person whose token ended gets another of that name.
+        // The ID of an expired or revoked token can be reused.
         let known = state.tokens.get(id);
         if known.is_some_and(|known| known.is_valid_at(now)) {
             return Err(Refusal::TokenExists { id: id.clone() });
@@ -80,8 +80,11 @@ impl Apply for CreateToken {
     }
 }
 
-/// An administrator who is about to be replaced would else put tokens of her own in the place of her successor's and of
-/// those who sign, and nothing would be left to undo that with.
+/// Rejects an attempt by one token to overwrite the token of an administrator or approver.
+///
+/// Otherwise an administrator who is about to be replaced could take over the tokens of the
+/// successor and the approvers, and `ReplaceAdmin` would have nothing left to restore. The
+/// protection lasts until the token expires, or until `OBJECTION_MAX` after its revocation.
 pub fn check_taken_over(
     state: &State,
     context: &Context<'_>,
@@ -90,7 +93,7 @@ pub fn check_taken_over(
     let now = state.head.clock.wall_ms;
     let has_a_say = token.key.is_some() || token.grants == Permission::Role(Role::Admin);
     let is_over = |ended: &Act| ended.wall_ms.saturating_add(OBJECTION_MAX.0) <= now;
-    // Revoked by nobody: the approvers replaced its holder.
+    // A token that is revoked but has no `ended` record was revoked by `ReplaceAdmin`.
     let is_gone =
         token.expires_wall_ms <= now || (token.revoked && token.ended.as_ref().is_none_or(is_over));
     match context.actor {
@@ -102,8 +105,10 @@ pub fn check_taken_over(
     }
 }
 
-/// The tokens that go for another to come: join tokens that nobody can use any more, and when that is not enough
-/// every revoked or expired one, which are listed until then.
+/// Returns the IDs of the tokens to delete before a new one is added.
+///
+/// Invalid join tokens are always deleted. Other revoked or expired tokens stay listed until the
+/// table is full.
 fn room(state: &State, now: u64) -> Result<Vec<String>, Refusal> {
     let dead = |which: fn(&Token) -> bool| -> Vec<String> {
         let found = state.tokens.values();

@@ -1,4 +1,5 @@
-//! The nodes of a scope are again like all others.
+//! Deletes a scope (a named group of nodes). Its approvers and rollback preference no longer apply
+//! to those nodes.
 
 use serde::{Deserialize, Serialize};
 

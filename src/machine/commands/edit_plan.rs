@@ -1,5 +1,6 @@
-//! Whoever watches a plan gives its nodes more time, or less, also the one that is in hand; or corrects where its release
-//! comes from.
+//! Edits the timeouts of a plan that has not ended, or corrects the URL or digest of its release.
+//!
+//! New timeouts also apply to nodes that are in progress.
 
 use serde::{Deserialize, Serialize};
 
@@ -30,12 +31,12 @@ pub struct EditPlan {
     pub deadlines: Deadlines,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source: Option<Source>,
-    /// That was looked at.
+    /// If set, the edit is rejected unless the plan is still at this revision.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revision: Option<u64>,
 }
 
-/// Where a release lies, and what must arrive.
+/// The URL of a release and its expected digest.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Source {
     pub url: String,
@@ -81,7 +82,8 @@ impl Apply for EditPlan {
         let (by, wall_ms) = (state.name_of(context.actor), state.head.clock.wall_ms);
         let plan = state.plan_mut(id)?;
         plan.strategy = strategy;
-        // Else one person could choose a file in somebody else's plan, and approve it.
+        // The editor becomes the creator. Otherwise an approver could put their own file into
+        // another operator's plan and then approve it.
         if other_file {
             plan.creator.clone_from(&by);
         }
@@ -110,7 +112,7 @@ impl Apply for EditPlan {
 }
 
 impl EditPlan {
-    /// `None`: its release stays as it is.
+    /// Returns the plan's release with the new source, or `None` if the release does not change.
     fn corrected(&self, plan: &Plan) -> Result<Option<Release>, Refusal> {
         let Some(Source { url, sha256 }) = self.source.clone() else {
             return Ok(None);
@@ -126,7 +128,10 @@ impl EditPlan {
     }
 }
 
-/// Approvals are counted when a plan begins, so afterwards it brings the file that was approved and no other.
+/// Checks that the plan can switch to a different file.
+///
+/// Only a pending plan can. Approvals are counted when a plan starts, so a later switch would
+/// install a file that was never approved.
 fn check_other_file(
     state: &State,
     context: &Context<'_>,
@@ -143,6 +148,7 @@ fn check_other_file(
     quarantine::check(state, release)
 }
 
+/// Describes the changes to the URL and digest, for the edit history and the journal.
 fn told(was: &Release, is: &Release) -> impl Iterator<Item = String> {
     let (from, to) = (without_secrets(&was.url), without_secrets(&is.url));
     let url = (was.url != is.url).then(|| format!("url {from} → {to}"));
@@ -151,6 +157,7 @@ fn told(was: &Release, is: &Release) -> impl Iterator<Item = String> {
     url.into_iter().chain(sha256)
 }
 
+/// Copies the new timeouts into the plan's unfinished intents, which is where hosts read them.
 fn give_times(state: &mut State, id: PlanId, deadlines: &Deadlines) {
     for node in state.nodes.values_mut() {
         let intent = node.intent.as_mut().filter(|intent| intent.plan == id);
@@ -163,7 +170,8 @@ fn give_times(state: &mut State, id: PlanId, deadlines: &Deadlines) {
     }
 }
 
-/// Hosts that still fetch the release give that up, and have all their time anew.
+/// Restarts staging on every host that is still fetching the release, with a new generation and a
+/// full timeout.
 fn fetch_anew(state: &mut State, id: PlanId) -> Result<(), Refusal> {
     let fetches = |node: &&Node| {
         let intent = node.intent.as_ref().filter(|_| node.is_unanswered());
@@ -175,7 +183,7 @@ fn fetch_anew(state: &mut State, id: PlanId) -> Result<(), Refusal> {
     for name in fetching {
         let plan = state.plan_mut(id)?;
         let waits = plan.nodes.get_mut(&name);
-        // Not one that was skipped, or has failed.
+        // Leave out nodes that were skipped or have failed.
         let Some(progress) = waits.filter(|progress| progress.status.stage().is_ok()) else {
             continue;
         };

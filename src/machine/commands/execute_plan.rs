@@ -1,4 +1,5 @@
-//! Starts a pending plan; everything that refused its creation is asked again.
+//! Starts a pending plan. The checks from its creation run again, because the cluster may have
+//! changed since.
 
 use std::collections::BTreeMap;
 
@@ -24,9 +25,10 @@ use crate::plans::spec::Kind;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExecutePlan {
     pub plan: PlanId,
-    /// The one that was previewed.
+    /// If set, the plan must still be at this revision, which is the one that the operator
+    /// previewed.
     pub revision: Option<u64>,
-    /// What that preview rested on.
+    /// If set, the cluster must still match this digest from the preview (`preconditions::basis`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub basis: Option<Digest>,
 }
@@ -91,7 +93,8 @@ impl Apply for ExecutePlan {
             Kind::Restart => restart::targets(state, &names)?,
             Kind::Update | Kind::Drain | Kind::Rollback => BTreeMap::new(),
         };
-        // Last: who waits for somebody else's yes should not be told no afterwards.
+        // Check approvals last, so that an operator does not collect them only to be rejected for
+        // another reason.
         approvals::check(state, &plan)?;
         let given: Vec<Approval> = approvals::given(state, &plan).cloned().collect();
         let kept = state.plan_mut(id)?;

@@ -1,4 +1,5 @@
-//! Leadership could not be handed over.
+//! Records a failed handoff, which is the leadership transfer that precedes the update of the
+//! leader's own node.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,11 +14,14 @@ use crate::machine::state::{Reply, State};
 use crate::plans::plan::{Plan, Status};
 use crate::plans::strategy::OnHandoffFailure;
 
-/// The leader says that it could not hand leadership over. After three tries, or where nobody could take it, plans whose
-/// strategy says so are paused, and the others update the leader's node without a handoff.
+/// The leader's report of one failed attempt.
+///
+/// The handoff fails for the rest of the term after `HANDOFF_TRIES_MAX` attempts, or immediately if
+/// there is no target. Plans with `OnHandoffFailure::Pause` then pause, and the others update the
+/// leader's node without a transfer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailHandoff {
-    /// `None`: nobody could take it.
+    /// The member that was to become leader, or `None` if no member was eligible.
     pub target: Option<MemberId>,
     pub reason: String,
 }

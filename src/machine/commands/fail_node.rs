@@ -1,4 +1,5 @@
-//! The host did not answer in time, or its `Updated` node is sick: the node has failed.
+//! Marks a node of a plan as failed, because its host did not respond in time or its database
+//! became unhealthy after the update.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,15 +12,20 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::{Reply, State};
 use crate::plans::progress;
 
-/// Marks a node failed. Its slot, if it holds one, stays. One that moved on since the decision is judged anew.
+/// The leader's decision to fail a node.
+///
+/// The node keeps its slot, because its database may still be down and freeing the slot would let a
+/// second one stop.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailNode {
     pub plan: PlanId,
     pub node: NodeName,
+    /// The node's generation when the leader decided.
     pub after: Generation,
     pub class: Class,
     pub detail: String,
-    /// The `run` time of the node's last change that the decision saw: one that moved since is judged anew.
+    /// The run time of the node's last progress when the leader decided. If the node has progressed
+    /// since, the command is rejected, so that a stale timeout cannot fail it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seen_run_ms: Option<u64>,
 }

@@ -1,4 +1,5 @@
-//! The first entry of a new cluster: its id, its settings, its first node and administrator.
+//! Initializes a new cluster with its ID, settings, first node and first administrator. Also
+//! defines `Settings`.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -16,7 +17,7 @@ use crate::machine::new_node::{Newcomer, insert_node};
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Cluster, Reply, State};
 
-/// The first node of a new cluster.
+/// The first command of a new cluster after `OpenTerm`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FormCluster {
     pub cluster: String,
@@ -26,14 +27,14 @@ pub struct FormCluster {
     pub api: String,
     pub peer: String,
     pub zone: Option<String>,
-    /// SHA-256 of its member's public key: nobody else's is taken for it.
+    /// SHA-256 of the member's public key. No other key is accepted for this member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<Digest>,
-    /// It was adopted: see [`crate::machine::commands::ArmNode`].
+    /// Whether the node was adopted, and is observe-only until `ArmNode`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub watched: bool,
     pub settings: Settings,
-    /// The first administrator's token.
+    /// The ID and secret hash of the first administrator's token.
     pub token: Option<(String, Digest)>,
     /// The cluster version to start at. The default is the first.
     #[serde(default, skip_serializing_if = "Option::is_none")]

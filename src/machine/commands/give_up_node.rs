@@ -1,4 +1,5 @@
-//! A host is silent for too long: the strategy's `on_unreachable`.
+//! Pauses a plan or skips a node, according to `on_unreachable`, when the node's host has been
+//! unreachable for too long.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,11 +12,13 @@ use crate::machine::state::{Reply, State};
 use crate::plans::plan::Status;
 use crate::plans::strategy::OnUnreachable;
 
-/// The strategy's `on_unreachable`. A rollback waits until its own deadline instead.
+/// Applies only to a plan that is `InProgress`. A plan that is rolling back waits until its
+/// rollback deadline instead.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GiveUpNode {
     pub plan: PlanId,
     pub node: NodeName,
+    /// The node's generation when the leader decided.
     pub after: Generation,
 }
 

@@ -1,4 +1,9 @@
-//! The committed decision to let a node be disrupted, judged again against everything that is replicated.
+//! Applies a grant: the leader's decision to update, drain or roll back one node.
+//!
+//! A grant gives the node a slot (one unit of the `max_unavailable` budget) and a new intent (its
+//! desired state) with the next generation. Other entries can commit between the leader's decision
+//! and the grant, so every member repeats the safety checks in `gates`. Otherwise a delayed grant
+//! could take down one database too many (I1, I2).
 
 use serde::{Deserialize, Serialize};
 
@@ -18,17 +23,21 @@ use crate::plans::plan::{Plan, Status};
 use crate::plans::progress;
 use crate::plans::spec::Kind;
 
-/// What it rests on is in it, so that every member judges it alike.
+/// The grant carries the health samples that it is based on. Only the leader receives samples, and
+/// every member must reach the same result.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grant {
     pub plan: PlanId,
-    /// The plan's revision the decision rests on.
+    /// The plan's revision when the leader decided.
     pub revision: u64,
     pub node: NodeName,
-    /// The node's newest generation when this was decided.
+    /// The node's generation when the leader decided.
     pub after: Generation,
     pub purpose: Purpose,
+    /// The health samples. In a large cluster, this lists only the nodes that `others` does not
+    /// cover.
     pub evidence: Vec<Evidence>,
+    /// In a large cluster, a summary of the healthy nodes that `evidence` omits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub others: Option<OthersHealthy>,
 }
@@ -36,7 +45,7 @@ pub struct Grant {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Purpose {
     Update,
-    /// `marked`: the node is unhealthy and needs no free slot.
+    /// `marked` means that the node is unhealthy, and so does not need a free slot.
     Rollback {
         marked: bool,
     },
@@ -113,6 +122,7 @@ impl Apply for Grant {
 }
 
 impl Grant {
+    /// Expands the recorded samples into the health of each node.
     fn seen<'a>(&'a self, state: &'a State) -> Seen<'a> {
         let others = self.others.as_ref();
         let others = others.map(|others| others.named(&self.evidence, state.nodes.keys()));
@@ -121,6 +131,8 @@ impl Grant {
         Seen::new(others.map(|name| (name, true)).chain(listed))
     }
 
+    /// Rejects the grant if the plan or node has changed since the decision, or if a safety check
+    /// fails.
     fn judge(&self, state: &State, context: &Context<'_>, seen: &Seen<'_>) -> Result<(), Refusal> {
         let plan = state.plan(self.plan)?;
         let node = state.node(&self.node)?;
@@ -145,7 +157,8 @@ impl Grant {
         let blocked = match self.purpose {
             Purpose::Update => gates::for_update(state, seen, plan, node),
             Purpose::Rollback { marked } => {
-                // Marked for being unhealthy, which the evidence must say too.
+                // The mark bypasses the slot and database checks, so it counts only if the samples
+                // confirm it. Otherwise it could stop a healthy database outside the budget.
                 let sick = marked && seen.is_sick(&node.name);
                 gates::for_rollback(state, seen, plan, node, sick)
             }
@@ -157,7 +170,7 @@ impl Grant {
         gates::handoff(state, Some(context.position.leader), node).map_err(shut)
     }
 
-    /// True while the plan is to do this with the node next.
+    /// Returns whether the plan still needs this action on the node.
     fn is_wanted(
         &self,
         plan: &Plan,
@@ -168,8 +181,9 @@ impl Grant {
         let forward = plan.goes_forward() && plan.all_staged() && !node.past_boundary();
         match self.purpose {
             Purpose::Update => forward && status.grant().is_ok(),
-            // A plan of kind rollback goes forward to where its nodes came from. It takes an unhealthy one under a
-            // rollback's gates: what it runs may be what keeps it and others from serving.
+            // A plan of kind `Rollback` runs forward, towards each node's previous binary. Its
+            // unhealthy nodes use the rollback checks: their current binary may be the cause of the
+            // outage, so the update checks might never pass.
             Purpose::Rollback { marked } if plan.is_rollback() => {
                 marked && seen.is_sick(&node.name) && forward && status.grant().is_ok()
             }

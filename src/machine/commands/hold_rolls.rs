@@ -1,4 +1,5 @@
-//! Nothing is rolled until somebody lets go of it, or its time is over.
+//! Places a hold, which blocks grants for every plan until it is released or expires. Rollbacks are
+//! exempt.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,7 +10,7 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::{Reply, State};
 use crate::plans::hold::Hold;
 
-/// Typed again it holds for that long from now on. Everybody has a hold of their own.
+/// Each actor has one hold. Repeating the command replaces it, and the TTL counts from then.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HoldRolls {
     pub ttl_ms: u64,

@@ -1,4 +1,8 @@
-//! What is cached under these keys was changed: nobody serves what is from before that epoch.
+//! Invalidates cached values by raising the minimum cache epoch (the floor) of their keys. No
+//! member serves a value from before its key's floor (I20).
+//!
+//! If more than `FLOORS_MAX` keys have their own floor, the oldest are merged into the global
+//! floor. That invalidates more values than requested, but never serves a stale one.
 
 use serde::{Deserialize, Serialize};
 
@@ -12,7 +16,7 @@ use crate::machine::state::{Reply, State};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InvalidateCache {
-    /// None: whatever is cached.
+    /// The keys to invalidate. An empty list means all keys.
     pub keys: Vec<String>,
     pub epoch: u64,
 }
@@ -48,7 +52,7 @@ impl Apply for InvalidateCache {
     }
 }
 
-/// For every key.
+/// Raises the floor of all keys, and deletes the per-key floors that it covers.
 fn raise(state: &mut State, epoch: u64) {
     state.head.cache_floor = state.head.cache_floor.max(epoch);
     let common = state.head.cache_floor;

@@ -1,4 +1,4 @@
-//! Spends a join token on one host.
+//! Adds a node to the cluster state in exchange for a single-use join token.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,22 +13,22 @@ use crate::machine::new_node::{Newcomer, insert_node};
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Reply, State};
 
-/// The same joiner may come again: it gets the same member id.
+/// A host's request to join. A retry by the same host returns the same member ID.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinCluster {
-    /// Of the join token's secret.
+    /// The hash of the join token's secret.
     pub token: Digest,
-    /// Chosen at random by the joiner and kept on its disk: the same joiner may retry.
+    /// A random value that the joining host stores on disk. It identifies that host's retries.
     pub nonce: Digest,
     pub node: NodeName,
     pub address: String,
     pub api: String,
     pub peer: String,
     pub zone: Option<String>,
-    /// SHA-256 of its member's public key: nobody else's is taken for it.
+    /// SHA-256 of the member's public key. No other key is accepted for this member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<Digest>,
-    /// It was adopted: see [`crate::machine::commands::ArmNode`].
+    /// Whether the node was adopted, and is observe-only until `ArmNode`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub watched: bool,
 }
@@ -47,7 +47,8 @@ impl Apply for JoinCluster {
             incarnation,
             cluster,
         };
-        // Bound to this joiner's nonce and name, so that nobody retries into another's place.
+        // A spent token is bound to the nonce and node name, so that another host cannot claim this
+        // member ID with a fake retry.
         let spent = format!("{SPENT}{}/{}", self.nonce, self.node);
         let mine = |token: &Token| token.hash == self.token;
         if state.tokens.get(&spent).is_some_and(mine)
@@ -92,7 +93,7 @@ impl Apply for JoinCluster {
                 watched: *watched,
             },
         );
-        // The spent token stays until it expires, for its joiner's retries.
+        // Keep the spent token until it expires, to recognize retries.
         if let Some(token) = state.tokens.remove(&id) {
             state.tokens.insert(Token { id: spent, ..token });
         }
@@ -104,7 +105,7 @@ impl Apply for JoinCluster {
     }
 }
 
-/// The join token that this joiner carries, if it is good and nobody spent it.
+/// Returns the ID of the host's join token, if the token is valid and unused.
 fn unspent(state: &State, joiner: &JoinCluster) -> Option<String> {
     let now = state.head.clock.wall_ms;
     let good = |token: &&Token| {

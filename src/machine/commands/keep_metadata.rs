@@ -1,4 +1,7 @@
-//! Newer metadata of the release repository, so that every host can judge what is rolled. No version in it goes down.
+//! Stores newer metadata from the trusted release repository, so that every host can verify
+//! releases against it.
+//!
+//! Metadata versions never decrease (I17), so replaying old metadata cannot undo a revocation.
 
 use serde::{Deserialize, Serialize};
 
@@ -26,7 +29,7 @@ impl Apply for KeepMetadata {
         let Self { metadata } = self;
         let repository = state.repositories.get(&()).ok_or(Refusal::NoRepository)?;
         let known = repository.metadata.versions;
-        // Whoever read it may be behind somebody who read it later.
+        // Another member may have fetched and stored newer metadata in the meantime.
         if metadata.versions == known || !metadata.versions.follows(&known) {
             return Ok(Reply::Unchanged);
         }
@@ -48,7 +51,7 @@ impl Apply for KeepMetadata {
     }
 }
 
-/// What people should hear of newer metadata.
+/// Returns journal facts for the releases and builder disputes that are new in `newer`.
 pub fn news(known: &Metadata, newer: &Metadata) -> Vec<Fact> {
     let is_new = |release: &&Release| known.offers.iter().all(|old| old.version < release.version);
     let declared = newer

@@ -1,4 +1,5 @@
-//! The leader has told people of what the journal says up to here: the next leader goes on behind it.
+//! Records the journal position up to which the leader has sent notifications, so that the next
+//! leader continues from there.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,7 +10,7 @@ use crate::machine::state::{Reply, State};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeepNotified {
-    /// Index in the log, and number within the entry.
+    /// The log index, and the ordinal of the record within that entry.
     pub place: (u64, u32),
 }
 

@@ -1,4 +1,4 @@
-//! An administrator says which nodes belong together, and who approves what is rolled there.
+//! Creates or replaces a scope: a named group of nodes, with its approvers and rollback preference.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,7 +9,8 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::{Reply, State};
 use crate::scopes::Scope;
 
-/// In the place of the one with its name. Plans that wait are judged by it too.
+/// Replaces any scope with the same name. The new scope also applies to plans that are already
+/// pending.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeepScope {
     pub scope: Scope,

@@ -1,4 +1,5 @@
-//! Somebody sent a release to a member, to roll it later by its version alone.
+//! Records a release that was uploaded to a member, so that a later plan can refer to it by version
+//! alone.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,7 +11,7 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::{Reply, State};
 use crate::plans::spec::{Release, Uploaded};
 
-/// It takes the place of an earlier upload of its version.
+/// Replaces an earlier upload of the same version. Only the last `UPLOADS_MAX` uploads are kept.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeepUpload {
     pub release: Release,

@@ -1,4 +1,5 @@
-//! Somebody says what a node is, so that plans can choose it by that. Plans that are there keep their nodes.
+//! Sets and removes a node's labels, which select nodes for new plans. Existing plans keep their
+//! nodes.
 
 use serde::{Deserialize, Serialize};
 
@@ -15,7 +16,7 @@ use crate::machine::state::{Reply, State};
 pub struct LabelNode {
     pub node: NodeName,
     pub set: Vec<Label>,
-    /// Keys.
+    /// The keys of the labels to remove.
     pub remove: Vec<NodeName>,
 }
 

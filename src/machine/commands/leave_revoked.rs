@@ -1,5 +1,8 @@
-//! The leader takes back a release that was revoked after it had been rolled: at once where a scope prefers that, else in
-//! the hours in which releases are rolled by themselves.
+//! Automatically rolls back a release that was revoked after it was installed.
+//!
+//! The rollback starts immediately if the node's scope prefers automatic rollbacks, and never if it
+//! prefers manual ones. Otherwise it waits for the window for automatic updates, if one is
+//! configured.
 
 use std::collections::BTreeSet;
 
@@ -23,11 +26,12 @@ use crate::scopes::RollbackPreference;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaveRevoked {
-    /// The update that brought it, as the leader saw it.
+    /// The update that installed the release. The command is rejected if that plan is no longer the
+    /// one due for rollback.
     pub plan: PlanId,
 }
 
-/// When a node leaves it by itself.
+/// When a node's automatic rollback can start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum When<'a> {
     AtOnce,
@@ -56,7 +60,7 @@ impl Apply for LeaveRevoked {
     }
 }
 
-/// The update that is to be taken back by itself now, and on which nodes.
+/// Returns the update that is due for an automatic rollback now, and the nodes to roll back.
 pub fn due(state: &State) -> Option<(&Plan, BTreeSet<NodeName>)> {
     no_live_plan(state).ok()?;
     let is_time = |when: &When<'_>| match when {
@@ -72,7 +76,8 @@ pub fn due(state: &State) -> Option<(&Plan, BTreeSet<NodeName>)> {
     ))
 }
 
-/// Each node that will leave a revoked release by itself, with the update that brought it.
+/// Returns each node that will be rolled back automatically, with the update that installed its
+/// revoked release.
 pub fn leaving(state: &State) -> impl Iterator<Item = (&Plan, NodeName, When<'_>)> {
     let plans = state.plans.values().rev();
     plans.flat_map(move |plan| {
@@ -81,8 +86,10 @@ pub fn leaving(state: &State) -> impl Iterator<Item = (&Plan, NodeName, When<'_>
     })
 }
 
-/// Each node is tried once. Whatever came of that, any way that leads to another revoked release, and one that gives up
-/// what clients wrote, is for a person.
+/// Returns the plan's nodes that can be rolled back automatically.
+///
+/// Each node gets one attempt, so that a failing rollback does not repeat forever. A rollback that
+/// would restore another revoked release or discard client writes is left to an operator.
 fn can_leave(state: &State, plan: &Plan) -> Vec<NodeName> {
     let is_revoked = |digest: &Digest| {
         let known = state.quarantine.get(digest);
@@ -117,7 +124,8 @@ fn can_leave(state: &State, plan: &Plan) -> Vec<NodeName> {
         .collect()
 }
 
-/// The nodes of a hard fork go together.
+/// Returns when the node rolls back, or `None` if it needs an operator. All nodes of a hard fork
+/// get the same result, because they must not run different versions.
 fn when<'a>(state: &'a State, plan: &Plan, node: &NodeName) -> Option<When<'a>> {
     let is_meant = |name: &NodeName| {
         name == node || (plan.strategy.hard_fork && plan.nodes.contains_key(name))

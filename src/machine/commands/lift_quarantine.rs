@@ -1,4 +1,5 @@
-//! A release that failed may be tried again: its host was at fault, or it was mended beside it.
+//! Removes a release from quarantine so that it can be rolled again, for example because the host
+//! caused its failure. A revocation cannot be lifted.
 
 use serde::{Deserialize, Serialize};
 

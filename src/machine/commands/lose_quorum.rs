@@ -1,4 +1,5 @@
-//! Fewer databases are known to serve than the quorum needs, longer than the grace.
+//! Records a loss of the database quorum: too many databases have been down for longer than the
+//! grace period. `quorum_loss` decides the effect on the plan.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,10 +12,12 @@ use crate::machine::quorum_loss::quorum_was_lost;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Reply, State};
 
-/// Quorum loss of the second kind: databases, on the leader's evidence.
+/// The leader proposes this from its health samples. `Tick` and `OpenTerm` detect a loss of the
+/// Raft quorum.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LoseQuorum {
     pub plan: PlanId,
+    /// The nodes whose databases are down.
     pub lost: Vec<NodeName>,
 }
 

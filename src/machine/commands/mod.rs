@@ -1,5 +1,10 @@
-//! Everything that can be proposed to the log, one file a command: its fields, since which cluster version it
-//! exists, who may propose it, and what applying it does.
+//! The commands that can be proposed to the Raft log, one per file.
+//!
+//! Each command is a struct that implements `Apply`, which defines who may propose it, the cluster
+//! version that introduced it, and its effect on the state. The `commands!` list combines them into
+//! the `Command` enum.
+//!
+//! Variant and field names are stored in the log, so their serialized spelling must not change.
 
 use serde::{Deserialize, Serialize};
 
@@ -78,17 +83,19 @@ pub use self::form_cluster::Settings;
 pub use self::grant::Purpose;
 pub use self::open_membership::Change;
 
-/// What every command says of itself. It checks everything before it changes anything.
+/// The behavior of a command.
 pub trait Apply {
-    /// From which cluster version on it may stand in the log: a member that does not know it must stop.
+    /// Returns the first cluster version that allows this command. An older daemon that read it
+    /// from the log would have to exit.
     fn since(&self) -> version::Cluster {
         version::Cluster::FIRST
     }
 
+    /// Returns which party may propose this command.
     fn who(&self) -> Who<'_>;
 
-    /// True when a member may hand it to the leader for whoever asked. What the leader's own member must judge
-    /// first, or act on afterwards, is proposed there.
+    /// Returns whether a follower may forward this command to the leader. Commands that the
+    /// leader's daemon must check first, or act on afterwards, are proposed only by that daemon.
     fn is_carried(&self) -> bool {
         !matches!(self.who(), Who::Leader)
     }
@@ -97,26 +104,32 @@ pub trait Apply {
         Class::Ordinary
     }
 
+    /// Applies the command. It must finish all checks before it changes anything, because a refusal
+    /// does not undo changes.
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal>;
 }
 
-/// Who may stand behind a command.
+/// The party that may propose a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Who<'a> {
-    /// A person or program, whose role was judged where it came in, or a member for itself.
+    /// An API client, whose role was checked by the member that accepted the request, or a member
+    /// acting on its own behalf.
     Client,
-    /// The host of this node: nobody else reports or acts for it.
+    /// Only this node's host, so that one host cannot report or act for another.
     Host(&'a NodeName),
-    /// The leader of the entry's own term.
+    /// Only the leader of the entry's term, so that a former leader's decision cannot take effect.
     Leader,
 }
 
+/// How the write fence and the limit on idempotency keys treat a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Class {
     Ordinary,
-    /// Changes what a snapshot is taken of: it waits while one is.
+    /// Changes the operator-managed state, and is rejected while a state snapshot's write fence is
+    /// up.
     Record,
-    /// Stops or takes back what is going on. No limit on ordinary requests may stand in its way.
+    /// Stops or rolls back work in progress. No fence or limit may block it, or an operator could
+    /// be unable to stop a bad update.
     EmergencyStop,
 }
 
@@ -245,6 +258,7 @@ impl Apply for Command {
     }
 }
 
+/// Rejects the command unless the entry's actor is a party that may propose it.
 fn proposed_by(state: &State, context: &Context<'_>, who: Who<'_>) -> Result<(), Refusal> {
     let is_member = |member| *context.actor == Principal::Member { member };
     match who {

@@ -1,4 +1,4 @@
-//! A host says where it is reached now.
+//! Updates a node's database, API and peer addresses, as reported by its host.
 
 use serde::{Deserialize, Serialize};
 
@@ -47,7 +47,10 @@ impl Apply for MoveNode {
     }
 }
 
-/// Two nodes at one address are one database: the loss of a host would not be noticed.
+/// Rejects a database or peer address that another node already uses.
+///
+/// Two nodes with one address would count one database twice, so the loss of a host could go
+/// unnoticed.
 pub fn free(state: &State, name: &NodeName, address: &str, peer: &str) -> Result<(), Refusal> {
     let others = || state.nodes.values().filter(|node| node.name != *name);
     let taken = [

@@ -1,4 +1,5 @@
-//! A host says that its database made the backup that a snapshot asks for, or why it did not.
+//! Records the result of a database backup that a state snapshot requested. A failed backup aborts
+//! the snapshot.
 
 use serde::{Deserialize, Serialize};
 
@@ -16,7 +17,7 @@ use crate::snapshots::Status;
 pub struct NoteBackup {
     pub snapshot: SnapshotId,
     pub node: NodeName,
-    /// What the database calls it.
+    /// The database's name for the backup, or the error.
     pub made: Result<String, String>,
 }
 
@@ -40,7 +41,8 @@ impl Apply for NoteBackup {
             Ok(backup) => {
                 known.backups.insert(node.clone(), Some(backup.clone()));
                 state.snapshots.insert(known);
-                // A plan is kept for longer than its snapshot.
+                // Copy the name into the plan, which outlives the snapshot and needs it for
+                // `RestoreBackups`.
                 let asked = state
                     .live_plan_of(&node)
                     .filter(|plan| plan.snapshot == Some(snapshot));

@@ -1,5 +1,6 @@
-//! Nobody hears a host while a plan has work for its node, or it is heard again: who looks back at an outage, or at a
-//! hard fork, reads when who was apart from whom.
+//! Records that a host became unreachable, or reachable again, while a plan had work for its node.
+//!
+//! The journal facts let an operator reconstruct a partition after an outage or a hard fork.
 
 use serde::{Deserialize, Serialize};
 
@@ -16,6 +17,7 @@ use crate::machine::state::{Reply, State};
 pub struct NoteCutOff {
     pub plan: PlanId,
     pub node: NodeName,
+    /// Whether the host is now reachable.
     pub is_heard: bool,
 }
 

@@ -1,4 +1,9 @@
-//! A host's report. Its answer to the newest generation is the only thing that frees a slot.
+//! Applies a host's report: a preflight result, a step, the final result of an intent, or a notice.
+//!
+//! An intent is the node's desired state, and its generation is a fencing token. Reports for an
+//! older generation are rejected, except for notices, so a delayed report cannot complete newer
+//! work (I7, I8). Only the result for the newest generation frees the node's slot without an
+//! operator.
 
 use crate::base::failure::Class;
 use crate::base::ids::{NodeName, PlanId};
@@ -94,6 +99,7 @@ impl Apply for Observation {
     }
 }
 
+/// Records that the host started a step.
 fn entered(
     state: &mut State,
     context: &mut Context<'_>,
@@ -102,7 +108,8 @@ fn entered(
     step: Step,
 ) -> Result<(), Refusal> {
     let (node, generation) = (seen.node.clone(), seen.generation);
-    // A step of another goal moves nothing; that the host took it is recorded all the same.
+    // A step that does not fit the node's status belongs to another goal. Record it in the journal,
+    // but keep the status.
     let fits = progress(state, plan, &node).is_ok_and(|node| node.status.enter(step).is_ok());
     if fits && in_motion(state, plan, &node) {
         move_node(state, context, plan, &node, |status| status.enter(step))?;
@@ -116,7 +123,8 @@ fn entered(
     Ok(())
 }
 
-/// False for a node that the plan has given up on (failed by the leader, skipped): its host still reports.
+/// Returns whether the plan is active and still expects reports from the node. A host keeps
+/// reporting after its node was failed by the leader or skipped.
 fn in_motion(state: &State, plan: PlanId, node: &NodeName) -> bool {
     let live = state
         .plans
@@ -134,6 +142,7 @@ fn in_motion(state: &State, plan: PlanId, node: &NodeName) -> bool {
     live && progress(state, plan, node).is_ok_and(|progress| moves(&progress.status))
 }
 
+/// Records the host's final result for its generation, and updates the node's status in the plan.
 fn answered(
     state: &mut State,
     context: &mut Context<'_>,
@@ -182,11 +191,13 @@ fn answered(
         Answer::Undrained if is_in_hand => {
             move_node(state, context, plan, name, |status| status.updated())
         }
-        // It healed, and is taken as a healthy node when its turn comes.
+        // The update did not happen. A node that has recovered gets its next grant as a healthy
+        // node.
         Answer::Returned { .. } | Answer::Reverted | Answer::Recovered if is_in_hand => {
             move_node(state, context, plan, name, |status| status.return_grant())
         }
-        // A rollback that was returned, reverted or found the node healthy is taken again.
+        // The leader grants a rollback again if it was returned or reverted, or if the node turned
+        // out to be healthy.
         Answer::Returned { .. } | Answer::Reverted if rolling_back => Ok(()),
         Answer::Recovered => Ok(()),
         Answer::Failed { class, detail, .. } => fail(state, context, plan, name, *class, detail),
@@ -204,6 +215,7 @@ fn answered(
     }
 }
 
+/// Marks the node as updated if the report confirms the target binary, and fails it otherwise.
 fn arrived(
     state: &mut State,
     context: &mut Context<'_>,
@@ -218,6 +230,8 @@ fn arrived(
     fail(state, context, plan, name, Class::HealthGateFailed, &detail)
 }
 
+/// Marks the node as rolled back if the report confirms the rollback target, and fails it
+/// otherwise.
 fn went_back(
     state: &mut State,
     context: &mut Context<'_>,
@@ -233,13 +247,20 @@ fn went_back(
     fail(state, context, plan, name, Class::HealthGateFailed, &detail)
 }
 
-/// An answer is believed only with the evidence in the same report: healthy, on the wanted digest and version.
+/// Returns whether the database is healthy and runs the expected digest and version.
+///
+/// A reported success counts only with this evidence in the same report. Otherwise a plan could
+/// complete while a node runs the wrong binary (I10).
 fn shows(database: &Database, wanted: Option<Binary>) -> bool {
     wanted.is_some_and(|wanted| database.serves(&wanted))
 }
 
-/// SPEC §4: the host answered its newest generation, nothing older runs, and either the database is
-/// healthy or it is the sick one we never touched.
+/// Frees the node's slot after its host reported the result of the newest generation, so no older
+/// work is still running.
+///
+/// The database must be healthy and in rotation, or be an unhealthy one that the host never
+/// touched. In any other case the plan may have left it down, and freeing the slot would let
+/// another node go down too (I2).
 fn free_slot(
     state: &mut State,
     context: &mut Context<'_>,
@@ -252,7 +273,7 @@ fn free_slot(
         return Ok(());
     };
     let untouched = !acted && node.database.digest == slot.ran;
-    // A healthy database that is still kept from traffic is as good as down.
+    // A drained database serves no clients, so it counts as down even if it is healthy.
     let (plan, serves) = (slot.plan, node.database.healthy && !node.database.drained);
     let how = if serves {
         text.slot_freed_healthy()
@@ -273,6 +294,8 @@ fn free_slot(
     Ok(())
 }
 
+/// Records an event that the host reported on its own initiative. An external change pauses the
+/// node's active plan.
 fn noticed(
     state: &mut State,
     context: &mut Context<'_>,

@@ -1,4 +1,7 @@
-//! Announces a change of members: one at a time, and nothing is granted until it is committed or given up.
+//! Announces a change to the Raft membership. `CloseMembership` ends it.
+//!
+//! Only one change can be open, and no node gets a grant meanwhile. Otherwise a grant could rely on
+//! a majority that the change is about to replace.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,7 +14,6 @@ use crate::machine::commands::{Apply, Who};
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Reply, State};
 
-/// Announces a change; from here to its end nothing is taken.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenMembership {
     pub change: Change,
@@ -40,6 +42,7 @@ impl Apply for OpenMembership {
     }
 }
 
+/// A change to the Raft membership.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Change {
     Promote {
@@ -51,19 +54,21 @@ pub enum Change {
     Add {
         member: MemberId,
     },
-    /// `reachable`: the leader heard its host within `RECONNECT_GRACE`.
+    /// `reachable` means that the leader saw the host within the last `RECONNECT_GRACE`.
     Remove {
         node: NodeName,
         reachable: bool,
     },
 }
 
-/// What the state alone says against a change.
+/// Checks a membership change against the replicated state.
 pub fn check(state: &State, change: &Change) -> Result<(), Refusal> {
     if state.head.membership.is_changing() {
         return Err(Refusal::MembershipChanging);
     }
-    // A lost member may always go. The node in hand may be waiting for a majority that only a new member can complete.
+    // A node that holds a slot may be down, so a change could cost the majority. An unreachable
+    // member can be removed regardless: the slot holder may be waiting for a majority that only its
+    // replacement can complete.
     let in_the_way = |holder: &&Node| match change {
         Change::Remove { node, reachable } => *reachable && holder.name != *node,
         _ => true,

@@ -1,4 +1,4 @@
-//! The first command of a term.
+//! Opens a leader's term. Every other command is rejected until this one is applied.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,12 +9,13 @@ use crate::machine::quorum_loss::judge_gap;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Reply, State};
 
-/// The first command of a term. A gap longer than the grace, with a plan live, was a loss of quorum;
-/// a mere change of leader is shorter.
+/// Also reports the gap before the term. A gap longer than the grace period is a quorum loss for
+/// the active plans; an ordinary leader change is shorter.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenTerm {
-    /// The longest time without a sign of a majority since the last entry that told of it; `None` when its proposer never
-    /// appended one. An election is such a sign too.
+    /// The longest interval without evidence of a majority since the last entry that gave such
+    /// evidence, or `None` if the new leader never appended one. An election also counts as
+    /// evidence.
     pub idle_ms: Option<u64>,
 }
 

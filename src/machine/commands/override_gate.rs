@@ -1,5 +1,7 @@
-//! A plan goes on although one gate is shut, until that is withdrawn. What keeps quorum and databases is no matter of
-//! opinion.
+//! Disables one safety check (gate) for one plan, or enables it again.
+//!
+//! The checks that protect quorum and database availability cannot be overridden, so an override
+//! cannot cause an outage.
 
 use serde::{Deserialize, Serialize};
 
@@ -16,7 +18,7 @@ use crate::plans::gates::Gate;
 pub struct OverrideGate {
     pub plan: PlanId,
     pub gate: Gate,
-    /// It is heeded again. A node in hand is finished.
+    /// Enables the check again. A node that is already in progress still finishes.
     #[serde(default)]
     pub withdrawn: bool,
 }

@@ -1,4 +1,5 @@
-//! No node is granted while a plan is paused; those in hand are put back or finished.
+//! Pauses a plan, so that it issues no more grants. A node in progress is reverted if it has no
+//! restart permit yet, and finishes otherwise.
 
 use serde::{Deserialize, Serialize};
 

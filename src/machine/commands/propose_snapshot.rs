@@ -1,4 +1,5 @@
-//! Somebody wants to know, and to be able to prove, what the cluster's records are now.
+//! Proposes a state snapshot: a digest of the operator-managed state, signed by a majority.
+//! `machine::snapshots` runs it to completion.
 
 use std::collections::BTreeSet;
 
@@ -16,11 +17,11 @@ use crate::snapshots::{Snapshot, Status};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProposeSnapshot {
-    /// `None`: the next.
+    /// The snapshot epoch. Defaults to the next one.
     pub epoch: Option<u64>,
-    /// What the records must be.
+    /// If set, the snapshot is aborted unless the state has this digest.
     pub expected: Option<Digest>,
-    /// Of these nodes: each makes a backup before the fence goes up.
+    /// The nodes that must back up their database before the write fence is raised.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub databases: BTreeSet<NodeName>,
 }
@@ -38,6 +39,7 @@ impl Apply for ProposeSnapshot {
 }
 
 impl ProposeSnapshot {
+    /// Adds the snapshot in status `Waiting`. Plans and automatic snapshots call this directly.
     pub fn open(
         &self,
         state: &mut State,
@@ -79,7 +81,7 @@ impl ProposeSnapshot {
                 .iter()
                 .map(|node| (node.clone(), None))
                 .collect(),
-            // It begins with this very entry where nothing is in its way.
+            // If nothing blocks it, `settle` raises the fence in this same entry.
             status: Status::Waiting {
                 until_run_ms: state.run_ms().saturating_add(patience.0),
             },

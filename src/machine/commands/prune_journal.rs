@@ -1,5 +1,8 @@
-//! What somebody exported of the journal need not lie on every member any more. A snapshot's hash proves that they have all
-//! of it; the hash stays, so what follows is still chained to it.
+//! Lets members delete the journal records that have been exported.
+//!
+//! The export must contain the chain hash of a completed state snapshot. This proves that it is
+//! complete, so no record is deleted without a copy. The hash is kept, and later records remain
+//! chained to it.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,7 +16,7 @@ use crate::snapshots::{Snapshot, Status};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PruneJournal {
-    /// The chain hash of a record in the export, with which a snapshot ended.
+    /// The chain hash of the exported record at which a state snapshot completed.
     pub chain: Digest,
 }
 

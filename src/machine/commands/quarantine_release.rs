@@ -1,4 +1,4 @@
-//! An operator has seen enough of a release.
+//! Quarantines a release at an operator's request, so that no plan can install it.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,5 +1,9 @@
-//! Raises the cluster version: by an operator's command only, and only once every member is known to
-//! support it. It never falls: what is written at a version stays.
+//! Raises the cluster version, which determines the commands and stored formats that members may
+//! use.
+//!
+//! Only an operator raises it, and only once every member is known to support the new version,
+//! because a daemon that does not would exit. It is never lowered, because data written at the new
+//! version remains.
 
 use std::collections::BTreeMap;
 
@@ -15,9 +19,10 @@ use crate::machine::state::{Reply, State};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RaiseVersion {
-    /// `None`: the newest that any member supports.
+    /// The target version. Defaults to the newest that any member supports.
     pub to: Option<version::Cluster>,
-    /// What each member's daemon supports, of those that the leader heard within `HEALTH_AGE_MAX`.
+    /// The versions that each daemon supports, for the members that the leader saw within the last
+    /// `HEALTH_AGE_MAX`.
     pub supported: BTreeMap<NodeName, version::Supported>,
 }
 
@@ -32,7 +37,7 @@ impl Apply for RaiseVersion {
         if *to == Some(current) {
             return Ok(Reply::Unchanged);
         }
-        // A joiner that is not in the state yet was not asked what it supports.
+        // A joining member may not be in the state yet, so its supported versions are unknown.
         if state.head.membership.is_changing() {
             return Err(Refusal::MembershipChanging);
         }
@@ -93,7 +98,7 @@ mod tests {
         (result, context.facts)
     }
 
-    /// Two nodes, `a` and `b`.
+    /// Returns a cluster with two nodes, `a` and `b`.
     fn formed() -> State {
         let mut state = State::default();
         let founder = FormCluster {

@@ -1,5 +1,8 @@
-//! The first word of a cluster that one survivor went on with: a new incarnation, whose generations are newer than any
-//! that the lost part may have given.
+//! The first command after recovery from a single surviving member.
+//!
+//! It starts a new incarnation of the cluster. Generations (the per-node fencing tokens) of that
+//! incarnation are newer than any that the lost members may have issued, so hosts do not reject
+//! them as stale.
 
 use serde::{Deserialize, Serialize};
 
@@ -12,7 +15,7 @@ use crate::machine::state::{Reply, State};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecoverCluster {
-    /// The survivor.
+    /// The surviving node.
     pub node: NodeName,
     pub incarnation: u64,
 }

@@ -1,4 +1,4 @@
-//! Releases may be rolled again, as far as whoever says so held them up.
+//! Releases holds on rolling updates. By default it releases only the caller's own hold.
 
 use serde::{Deserialize, Serialize};
 
@@ -12,9 +12,9 @@ use crate::machine::state::{Reply, State};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReleaseHold {
-    /// Those of others too.
+    /// Releases every hold.
     pub all: bool,
-    /// Not one's own, but of whom lists call so.
+    /// Releases this holder's hold instead of the caller's. The name is the one shown in listings.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub of: Option<String>,
 }
@@ -40,7 +40,7 @@ impl Apply for ReleaseHold {
                 false => Err(Refusal::HeldByOthers { by: others }),
             };
         }
-        // What has run out is of no use to anybody.
+        // This also deletes expired holds.
         state.head.holds.retain(|by, _| others.contains(by));
         context.facts.push(Fact::HoldReleased { of: ended });
         Ok(Reply::Done)

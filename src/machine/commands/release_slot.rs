@@ -1,4 +1,8 @@
-//! An operator's word for a host that cannot answer.
+//! Frees the slot of a node whose host is unreachable, at an operator's request.
+//!
+//! A slot is one unit of the `max_unavailable` budget, and normally only the host's own report
+//! frees it. If the host holds a permit, it may be stopping its database right now, so the operator
+//! must confirm that it is powered off.
 
 use serde::{Deserialize, Serialize};
 
@@ -12,13 +16,13 @@ use crate::machine::state::{Reply, State};
 use crate::plans::progress::Progress;
 use crate::plans::progress::Status;
 
-/// Frees a slot whose host cannot answer. It gives a new generation, so that a host that comes back
-/// after all does nothing more for the old one.
+/// Also increments the node's generation, so that a host that returns abandons its old work.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReleaseSlot {
     pub node: NodeName,
+    /// The operator confirms that the host is powered off.
     pub host_is_off: bool,
-    /// The leader heard the host within `RECONNECT_GRACE`.
+    /// Whether the leader saw the host within the last `RECONNECT_GRACE`.
     pub heard: bool,
 }
 
@@ -58,8 +62,10 @@ impl Apply for ReleaseSlot {
     }
 }
 
-/// Nothing was swapped for this grant, and nobody will say so any more: the node is where it was before it. A plan
-/// that goes back would else wait for it.
+/// Returns a node that never got a restart permit to its status before the grant.
+///
+/// Its binary was not swapped, but its host can no longer report that. Without this step, a
+/// rollback would wait for the node.
 fn put_back_untouched(
     state: &mut State,
     context: &mut Context<'_>,

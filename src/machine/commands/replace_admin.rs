@@ -1,9 +1,12 @@
-//! The approvers put one administrator in another's place. From its activation epoch on the old one's token opens nothing;
-//! unless they name a later one, that epoch begins with this entry.
+//! Replaces an administrator on the signatures of a majority of approvers.
 //!
-//! Whoever is to go hears of it and is an administrator still. She revokes the token of one who signed, makes approvers of
-//! her own, or revokes whoever is to take her place. So what she did to tokens lately, and what those did whom she made
-//! for it, counts for nothing here, and is undone with her.
+//! The old token is revoked when the activation epoch starts. Unless the approvers name a later
+//! identity epoch, this entry starts it.
+//!
+//! The outgoing administrator has full rights until then, and could block the replacement by
+//! revoking a signer or the successor, or by creating more approvers. The command therefore ignores
+//! and undoes the token changes of the last `OBJECTION_MAX` that were made by that administrator,
+//! or by tokens that they created in that time.
 
 use std::collections::BTreeSet;
 
@@ -24,24 +27,29 @@ use crate::releases::certificate::is_by;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplaceAdmin {
-    /// Ids of their tokens.
+    /// The token ID of the outgoing administrator.
     pub old: String,
+    /// The token ID of the successor.
     pub new: String,
-    /// Over [`statement`]. Whose they are is found out here.
+    /// Signatures over `replacement::statement`. Each signer is identified by trying the approvers'
+    /// keys.
     pub signatures: Vec<Base64>,
-    /// An identity epoch; `None`, or one that has begun: at once.
+    /// The identity epoch in which the replacement takes effect. If it is `None` or has already
+    /// started, the replacement is immediate.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub at_epoch: Option<u64>,
 }
 
-/// Whom somebody brought in lately, themselves among them.
+/// The outgoing administrator's token, and every token recently created by it, directly or
+/// indirectly.
 struct Line {
     ids: BTreeSet<String>,
     now: u64,
 }
 
 impl Line {
-    /// `now`: when the replacement was handed in. All that they did since then is late enough.
+    /// `now` is the wall time at which the replacement was submitted. Every change after that also
+    /// counts as recent.
     fn of(state: &State, old: &str, now: u64) -> Self {
         let mut line = Self {
             ids: BTreeSet::from([old.to_owned()]),
@@ -58,6 +66,7 @@ impl Line {
         }
     }
 
+    /// Returns whether a token of this lineage made the change recently.
     fn did(&self, act: &Option<Act>) -> bool {
         let Some(Act { by, wall_ms }) = act else {
             return false;
@@ -68,7 +77,7 @@ impl Line {
         is_theirs && self.now < wall_ms.saturating_add(OBJECTION_MAX.0)
     }
 
-    /// Good, had they done nothing.
+    /// Returns whether the token would be valid without this lineage's recent changes.
     fn stands(&self, token: &Token) -> bool {
         let is_ended = token.revoked && !self.did(&token.ended);
         !self.ids.contains(&token.id) && !is_ended && self.now < token.expires_wall_ms
@@ -140,7 +149,8 @@ impl Apply for ReplaceAdmin {
     }
 }
 
-/// Carries out those whose epoch has begun, in the entry that began it.
+/// Carries out the replacements whose identity epoch has started. Runs in the entry that starts the
+/// epoch.
 pub fn settle(state: &mut State, context: &mut Context<'_>) {
     let now = state.head.identity_epoch;
     let waiting = &mut state.head.replacements;
@@ -170,7 +180,7 @@ pub fn settle(state: &mut State, context: &mut Context<'_>) {
 }
 
 impl ReplaceAdmin {
-    /// By which of these keys.
+    /// Returns those of `keys` that signed this replacement.
     fn signed_by<'a>(
         &self,
         state: &State,

@@ -1,5 +1,7 @@
-//! An administrator replaces the cluster's CA. Only the new one's certificate is in the log; the leader, which made its
-//! key, has it on disk before it proposes this.
+//! Starts a rotation of the cluster's certificate authority (CA).
+//!
+//! Only the new certificate enters the Raft log. The leader writes the private key to disk before
+//! it proposes this command, so a crash cannot leave the cluster with a CA that has no key.
 
 use serde::{Deserialize, Serialize};
 
@@ -14,7 +16,7 @@ use crate::machine::state::{Reply, State};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplaceAuthority {
     pub certificate_pem: String,
-    /// SHA-256 of that certificate.
+    /// SHA-256 of the certificate.
     pub authority: Digest,
 }
 
@@ -32,8 +34,8 @@ impl Apply for ReplaceAuthority {
             certificate_pem,
             authority,
         } = self;
-        // While nobody shows a certificate of the new CA it can still give way to another: its key may have been lost
-        // with the one host that held it.
+        // During `Trust` no member presents a certificate from the new CA, so the rotation can
+        // restart with another one. This is needed if the only host that held the new key is lost.
         let known = state.head.authority.as_ref().map(|known| known.step);
         if known.is_some_and(|step| step.phase != Phase::Trust || step.authority == *authority) {
             return Ok(Reply::Unchanged);

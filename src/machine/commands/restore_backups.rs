@@ -1,5 +1,8 @@
-//! A rollback in which the data go back too, to the backups that the databases made for the update. Only a person asks for
-//! it, and it is the one way back from behind a point of no return.
+//! Starts a rollback that also restores the database backups made before the update (`rollback
+//! --restore`).
+//!
+//! This discards later writes, so it never runs automatically. It is the only way to roll back an
+//! irreversible release after its point of no return.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +24,7 @@ use crate::plans::spec::Binary;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreBackups {
-    /// The update for which they were made.
+    /// The update for which the backups were made.
     pub plan: PlanId,
 }
 
@@ -62,7 +65,8 @@ impl Apply for RestoreBackups {
     }
 }
 
-/// What would be restored where: on one node at least, and on all that go back.
+/// Returns the backup to restore on each node. Fails if there is no node to roll back, or if any of
+/// them has no backup.
 pub fn backups(state: &State, old: &Plan) -> Result<BTreeMap<NodeName, String>, Refusal> {
     let plan = old.id;
     if let Some(update) = old.takes_back {
@@ -90,8 +94,11 @@ pub fn backups(state: &State, old: &Plan) -> Result<BTreeMap<NodeName, String>, 
     targets.into_keys().map(backup).collect()
 }
 
-/// The node had left this release, and a later plan brought it again. A command from the shell's history restored the older
-/// backups then, and lost what was written between the two.
+/// Returns the newest later plan that installed the same release on this node again, after the node
+/// had left it.
+///
+/// The old plan's backups are then out of date. Restoring them, for example with a command from the
+/// shell history, would lose everything written between the two updates.
 fn brought_again(state: &State, old: &Plan, node: &NodeName) -> Option<PlanId> {
     let release = old.release.as_ref()?.sha256;
     let brings = |plan: &&Plan| {
@@ -112,7 +119,8 @@ fn brought_again(state: &State, old: &Plan, node: &NodeName) -> Option<PlanId> {
     later.find(brings).map(|plan| plan.id)
 }
 
-/// Also the nodes on which an earlier try installed the old program, and did not get it to serve.
+/// Returns the rollback target of each node to restore. Includes nodes on which an earlier attempt
+/// installed the old binary but left the database unhealthy.
 fn targets(state: &State, old: &Plan) -> BTreeMap<NodeName, Binary> {
     let mut targets = still_on(state, old);
     for (name, progress, node) in old.nodes.join(&state.nodes) {
@@ -128,7 +136,8 @@ fn targets(state: &State, old: &Plan) -> BTreeMap<NodeName, Binary> {
     targets
 }
 
-/// The update whose backup this node was to get from the last plan that took it, if that left it ill; and how that ended.
+/// If the node is unhealthy and the last plan that disrupted it was an unfinished restore, returns
+/// the update that was being undone and the node's status in the restore.
 pub fn failed_restore<'a>(state: &'a State, node: &Node) -> Option<(PlanId, &'a Status)> {
     if node.database.healthy {
         return None;

@@ -1,5 +1,5 @@
-//! A new cluster takes over what was decided in one that was lost, from a backup: who may do what, whose releases are
-//! trusted, and which are not rolled any more.
+//! Restores a cluster-state backup into a new cluster: the settings, tokens, scopes, trusted
+//! repository and quarantined releases of the cluster that was lost.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,9 +13,9 @@ use crate::machine::state::{Reply, State};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreRecords {
-    /// Whose they were.
+    /// The ID of the cluster that wrote the backup.
     pub cluster: String,
-    /// That ended with the snapshot that proves them.
+    /// The snapshot epoch of the state snapshot that certifies the rows.
     pub epoch: u64,
     pub rows: Vec<(String, Base64)>,
 }

@@ -1,4 +1,4 @@
-//! A paused plan goes on, or turns back.
+//! Resumes a paused plan, either in its previous direction or as a rollback.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,7 +13,8 @@ use crate::plans::plan::{Direction, Status};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResumePlan {
     pub plan: PlanId,
-    /// Needed after a loss of quorum: nothing but a person can tell which way is right then.
+    /// Required after a quorum loss, because only an operator can tell whether it is safe to
+    /// continue.
     pub direction: Option<Direction>,
 }
 

@@ -1,4 +1,5 @@
-//! A node that failed or was skipped is tried again.
+//! Retries a node that failed or was skipped, unless it holds a restart permit whose result is
+//! still unknown.
 
 use serde::{Deserialize, Serialize};
 
@@ -41,7 +42,8 @@ impl Apply for RetryNode {
         let progress = progress(state, id, name)?;
         let (status, is_known) = (&progress.status, progress.rollback_target.is_some());
         let node = state.node(name)?;
-        // What it was to fetch may not have arrived, or something else did.
+        // If the node's last intent was to stage, the download may be missing or wrong, so it must
+        // stage again.
         let fetched = |intent: &Intent| !matches!(intent.goal, Goal::Stage { .. });
         let is_staged = is_known && node.intent.as_ref().is_some_and(fetched);
         if !matches!(
@@ -53,11 +55,12 @@ impl Apply for RetryNode {
         if node.past_boundary() {
             return Err(Refusal::PermitOpen { node: name.clone() });
         }
-        // Who holds a slot since an earlier plan has not even been looked at for this one. A drain fetches nothing.
+        // A slot alone does not show that the node is staged, because it may be left from an
+        // earlier plan. A drain has nothing to stage.
         let has_all = plan.kind == Kind::Drain || (node.slot.is_some() && is_staged);
         move_node(state, context, id, name, |status| status.retry())?;
         if has_all {
-            // The next grant keeps the slot.
+            // The next grant reuses the slot.
             move_node(state, context, id, name, |status| status.staged())?;
         } else {
             stage(state, id, name)?;

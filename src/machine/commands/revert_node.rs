@@ -1,4 +1,7 @@
-//! Takes a grant back before its boundary.
+//! Withdraws a grant before the node's commit point, which is its restart permit.
+//!
+//! After that point the binary may have been swapped, so a revert could report the node as
+//! unchanged when it is not. Only a rollback undoes the update then.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,10 +14,12 @@ use crate::machine::edges::stale;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Reply, State};
 
-/// Puts a node before its boundary back: install path equal to the running file, undrained.
+/// Gives the node a `Revert` intent: its host restores the running binary to the install path and
+/// returns the node to rotation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RevertNode {
     pub node: NodeName,
+    /// The node's generation when the leader decided.
     pub after: Generation,
 }
 

@@ -1,4 +1,4 @@
-//! From here on the token opens nothing.
+//! Revokes a token. Revoking an administrator's token also starts a new identity epoch.
 
 use serde::{Deserialize, Serialize};
 

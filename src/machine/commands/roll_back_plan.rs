@@ -1,4 +1,7 @@
-//! Rollback by an operator: a live plan turns; a final one gets a plan of kind rollback of its own.
+//! Rolls back a plan at an operator's request.
+//!
+//! An active plan changes its own status to `RollingBack`. For a plan that has ended, the command
+//! creates and starts a new plan of kind `Rollback`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,7 +28,8 @@ use crate::plans::strategy::{OnQuorumLoss, Strategy};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RollBackPlan {
     pub plan: PlanId,
-    /// Only these of a final plan's nodes; `None`: all of them.
+    /// The nodes to roll back, or `None` for all. Only a plan that has ended can be partially
+    /// rolled back.
     pub nodes: Option<BTreeSet<NodeName>>,
     #[serde(default, skip_serializing_if = "DataPolicy::is_default")]
     pub data: DataPolicy,
@@ -91,7 +95,7 @@ impl RollBackPlan {
     }
 }
 
-/// A plan that is live turns as a whole.
+/// Validates the requested subset of nodes. An active plan can be rolled back only as a whole.
 fn check_named(plan: &Plan, only: Option<&BTreeSet<NodeName>>) -> Result<(), Refusal> {
     let Some(only) = only else {
         return Ok(());
@@ -115,7 +119,7 @@ fn check_named(plan: &Plan, only: Option<&BTreeSet<NodeName>>) -> Result<(), Ref
     }
 }
 
-/// Creates and starts the plan that takes a final one back.
+/// Creates and starts a `Rollback` plan that undoes `old`, which has ended.
 pub fn take_back(
     state: &mut State,
     context: &mut Context<'_>,
@@ -123,7 +127,8 @@ pub fn take_back(
     only: Option<&BTreeSet<NodeName>>,
     data: &DataPolicy,
 ) -> Result<Reply, Refusal> {
-    // It would bring the release again without anybody's approval, and without a copy of the data.
+    // Rolling back a rollback would reinstall the release without approvals or a data-directory
+    // copy.
     if let Some(update) = old.takes_back {
         let plan = old.id;
         return Err(Refusal::TookBack { plan, update });
@@ -139,7 +144,7 @@ pub fn take_back(
     Ok(Reply::Plan { id, revision: 1 })
 }
 
-/// A plan of kind rollback that can be started, and its nodes.
+/// Adds a pending `Rollback` plan after checking that it can start. Returns its ID and its nodes.
 pub fn add_way_back(
     state: &mut State,
     context: &mut Context<'_>,
@@ -161,7 +166,8 @@ pub fn add_way_back(
         ..old.strategy.clone()
     };
     if check_budget(state, &strategy).is_err() {
-        // Of five nodes two could be down; one was removed since, and the way back must not be refused for that.
+        // The cluster may have shrunk since the update. Fall back to one node at a time, so that
+        // the old budget does not prevent the rollback.
         strategy.max_unavailable = 1;
         strategy.min_available = None;
     }
@@ -180,7 +186,8 @@ pub fn add_way_back(
     Ok((id, names))
 }
 
-/// The newest update that took a node out of service: what a person means who says "back".
+/// Returns the newest update that took a node out of service. This is the default plan to roll
+/// back.
 pub fn newest_update(state: &State) -> Option<&Plan> {
     let began = |plan: &&Plan| plan.nodes.values().any(|node| node.permitted);
     state
@@ -191,8 +198,8 @@ pub fn newest_update(state: &State) -> Option<&Plan> {
         .find(began)
 }
 
-/// The nodes that are on what the old plan put there, with where each goes back to. What counts is what runs; with
-/// nothing running, what would be started; and where neither is known, what the plan says.
+/// Returns the rollback target of each node that is still on the plan's binary. Returns no nodes if
+/// the release is past its point of no return.
 pub fn targets(state: &State, old: &Plan) -> BTreeMap<NodeName, Binary> {
     if no_return::check(state, old).is_err() {
         return BTreeMap::new();
@@ -200,7 +207,10 @@ pub fn targets(state: &State, old: &Plan) -> BTreeMap<NodeName, Binary> {
     still_on(state, old)
 }
 
-/// As [`targets`], whatever became of the data.
+/// Like `targets`, but ignores the point of no return.
+///
+/// A node is selected by its running binary, then by its installed binary, and if neither is known,
+/// by its status in the plan.
 pub fn still_on(state: &State, old: &Plan) -> BTreeMap<NodeName, Binary> {
     let goes_back = |(name, progress): (&NodeName, &Progress)| {
         let node = state.nodes.get(name)?;

@@ -1,5 +1,7 @@
-//! The leader rolls the newest signed release, as an administrator allowed it: a plan like anybody's, made and begun in
-//! one entry.
+//! Automatic updates: the leader rolls the newest signed release, if an administrator has enabled
+//! this with `ScheduleRolls`.
+//!
+//! The command creates and starts an ordinary plan in one entry.
 
 use serde::{Deserialize, Serialize};
 
@@ -21,7 +23,8 @@ use crate::releases::repository::Repository;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RollNewest {
-    /// Of the release that the leader saw.
+    /// The digest of the release that the leader chose. The command is rejected if that release is
+    /// no longer due.
     pub sha256: Digest,
 }
 
@@ -47,7 +50,7 @@ impl Apply for RollNewest {
     }
 }
 
-/// The newest signed release that every node can take.
+/// Returns the newest signed release that every node can upgrade to directly.
 pub fn offered(state: &State) -> Option<&Release> {
     newest_of(state, state.repositories.get(&())?)
 }
@@ -58,7 +61,8 @@ fn newest_of<'a>(state: &State, repository: &'a Repository) -> Option<&'a Releas
     offers.find(|release| check_order(state, release, &names).is_ok())
 }
 
-/// The newest release, and what speaks against it. `None`: there is nothing to roll, or nobody asked for it.
+/// Returns the newest release and the reasons that block its automatic update. Returns `None` if
+/// automatic updates are disabled or there is nothing to install.
 pub fn against(state: &State) -> Option<(&Release, Vec<Reason>)> {
     let repository = state.repositories.get(&())?;
     repository.window.as_ref()?;
@@ -67,7 +71,8 @@ pub fn against(state: &State) -> Option<(&Release, Vec<Reason>)> {
     (!reasons.contains(&Reason::Active)).then_some((newest, reasons))
 }
 
-/// What speaks against rolling this release by itself now, as far as every member can judge.
+/// Returns the reasons, from the replicated state, why this release cannot be rolled automatically
+/// now.
 pub fn reasons(state: &State, repository: &Repository, release: &Release) -> Vec<Reason> {
     let nodes = state.nodes.values();
     let moved = nodes
@@ -119,14 +124,16 @@ pub fn reasons(state: &State, repository: &Repository, release: &Release) -> Vec
     reasons
 }
 
-/// The release that only waits for its time: hosts fetch it ahead.
+/// Returns the release that waits only for the update window or its earliest start time. Hosts
+/// prefetch it.
 pub fn awaited(state: &State) -> Option<&Release> {
     let (newest, against) = against(state)?;
     let passes = |reason: &Reason| matches!(reason, Reason::Outside(_) | Reason::TooEarly { .. });
     (!against.is_empty() && against.iter().all(passes)).then_some(newest)
 }
 
-/// The release that is to be rolled by itself now. Each is tried once.
+/// Returns the release to roll automatically now. A release that already has a plan is never due,
+/// so a failed update does not repeat.
 pub fn due(state: &State) -> Option<Release> {
     let (newest, against) = against(state)?;
     against.is_empty().then(|| newest.clone())

@@ -1,4 +1,5 @@
-//! A token gets a new secret and a new end. Its id, role and key stay, and with them its place in scopes and its approvals.
+//! Gives a token a new secret and expiry time. It keeps its ID, role and key, and therefore its
+//! scopes and approvals.
 
 use serde::{Deserialize, Serialize};
 
@@ -39,8 +40,9 @@ impl Apply for RotateToken {
         check_taken_over(state, context, token)?;
         let mut token = token.clone();
         (token.hash, token.expires_wall_ms) = (self.hash, wall_ms.saturating_add(self.ttl_ms));
-        // Whoever saw the secret could pass for its holder, which counts when an administrator is replaced. The holder's
-        // own rotation does not hide who made it.
+        // Another actor who rotates the token learns the secret and could impersonate the holder,
+        // so `ReplaceAdmin` must treat that actor as its creator. The holder's own rotation keeps
+        // the creator, or it could be used to hide one.
         if by != format!("token {id}") {
             token.made = Some(Act { by, wall_ms });
         }

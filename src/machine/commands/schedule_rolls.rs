@@ -1,4 +1,5 @@
-//! An administrator lets the newest signed release be rolled by itself, at hours that suit; or no longer.
+//! Enables or disables automatic updates to the newest signed release, and sets the window in which
+//! they run.
 
 use std::collections::BTreeSet;
 
@@ -15,8 +16,10 @@ use crate::plans::window::Window;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScheduleRolls {
+    /// The window for automatic updates. `None` disables them.
     pub window: Option<Window>,
-    /// Of which releases are rolled as well that are not for everybody yet.
+    /// The cohorts that this cluster belongs to. It also rolls releases that are limited to one of
+    /// them.
     #[serde(default)]
     pub cohorts: BTreeSet<String>,
 }

@@ -1,4 +1,8 @@
-//! The plan goes on without a node. Its slot, if it holds one, stays with its host.
+//! Skips a node, so that the plan continues without it.
+//!
+//! The node keeps any slot until its host reports, because its database may be down. A hard fork
+//! cannot skip a node, except in a rollback, because the node would run the old version beside the
+//! new one.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,5 @@
-//! A second has passed: what `run` time alone decides about live plans is decided here.
+//! The leader's periodic entry. It advances the replicated clocks and enforces the plan deadlines
+//! that depend only on run time, the clock that nearly stops during an outage.
 
 use serde::{Deserialize, Serialize};
 
@@ -15,10 +16,11 @@ use crate::machine::state::{Reply, State};
 use crate::plans::plan::{Plan, Scope, Status, Turn};
 use crate::plans::progress::{self, Progress};
 
-/// Committed each second while a deadline is pending, else each minute.
+/// Committed every second while a deadline is pending, and every minute otherwise.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tick {
-    /// How long this leader's previous tick took from append to commit.
+    /// How long this leader's previous tick took to commit. A delay longer than the grace period is
+    /// a quorum loss.
     pub previous_ms: u64,
 }
 
@@ -49,7 +51,8 @@ impl Apply for Tick {
     }
 }
 
-/// What `run` time alone decides about the live plan.
+/// Enforces an active plan's rollback notice, cancellation timeout, progress deadline and rollback
+/// deadline.
 fn deadlines(
     state: &mut State,
     context: &mut Context<'_>,
@@ -80,9 +83,9 @@ fn deadlines(
         return Ok(());
     }
     match plan.status {
-        // It lasts as long as somebody asked for.
+        // A drain lasts as long as the operator requested, so the progress deadline does not apply.
         Status::InProgress if plan.nodes.values().any(Progress::is_drained) => Ok(()),
-        // Whoever has it wait does not have it fail.
+        // Waiting for a hold or a window does not count against the progress deadline.
         Status::InProgress if held::told_to_wait(state, plan).is_err() => {
             state.plan_mut(id)?.progressed_run_ms = run_ms;
             Ok(())
@@ -102,6 +105,8 @@ fn deadlines(
     }
 }
 
+/// Fails a plan whose rollback has exceeded `rollback_deadline`, and names the nodes that were not
+/// rolled back.
 fn overdue_rollback(
     state: &mut State,
     context: &mut Context<'_>,

@@ -1,4 +1,5 @@
-//! An administrator names the repository from which signed releases come, and the root by which they are judged.
+//! Sets the repository that signed releases come from, and the root of trust that verifies them.
+//! Starts a new identity epoch.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +19,8 @@ use crate::machine::state::{Reply, State};
 use crate::releases::quarantine::Quarantine;
 use crate::releases::repository::{Metadata, Repository};
 
-/// Already read once by the member that proposes it, so with its newest metadata.
+/// The proposing member has already fetched the repository, so the command includes its current
+/// metadata.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrustRepository {
     pub repository: Repository,
@@ -35,7 +37,7 @@ impl Apply for TrustRepository {
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
         let Self { repository } = self;
-        // What is being rolled was judged by what was trusted before.
+        // An active plan's release was verified against the previous root.
         no_live_plan(state)?;
         check_url(state, &repository.url)?;
         let size = repository.metadata.size() + repository.root.len();
@@ -52,7 +54,8 @@ impl Apply for TrustRepository {
         if known == Some(&repository) {
             return Ok(Reply::Unchanged);
         }
-        // An administrator's word: what an earlier one, or a member that lied, called revoked is judged anew.
+        // Keep only the revocations that this repository confirms. This lets an administrator clear
+        // those from an earlier repository or a compromised member.
         let revoked = &repository.metadata.revoked;
         let stays = |kept: &Quarantine| !kept.is_revoked() || revoked.contains_key(&kept.sha256);
         state.quarantine.retain(stays);

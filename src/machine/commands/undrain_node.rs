@@ -1,4 +1,4 @@
-//! Whoever works on a host is done before its time, or needs more: when its node returns to the balancer is said anew.
+//! Changes when a drained node returns to rotation, to end maintenance early or to extend it.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,7 +13,7 @@ use crate::plans::spec::{Kind, Until};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UndrainNode {
     pub node: NodeName,
-    /// From now on.
+    /// The delay from now. 0 ends the drain immediately.
     #[serde(default)]
     pub after_ms: u64,
 }

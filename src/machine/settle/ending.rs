@@ -1,4 +1,4 @@
-//! When a plan has nothing left to do, and as what it ends.
+//! Decides when a plan has no work left, and sets its final status (I10).
 
 use super::waits_on_new;
 use crate::base::ids::NodeName;
@@ -12,7 +12,7 @@ use crate::plans::plan::{Plan, Status};
 use crate::plans::progress::{self, Progress};
 use crate::plans::spec::Kind;
 
-/// Ends the plan when nothing is in hand and nothing is left to do.
+/// Ends the plan if no node is in progress and no work remains.
 pub(super) fn end(
     state: &mut State,
     context: &mut Context<'_>,
@@ -20,7 +20,7 @@ pub(super) fn end(
     host: Option<&NodeName>,
 ) -> Result<(), Refusal> {
     let id = plan.id;
-    // Mostly it is the one that has just reported.
+    // Fast path: the node that just reported is usually still in progress.
     let reported = host.and_then(|name| plan.nodes.get(name).zip(state.nodes.get(name)));
     if reported.is_some_and(|(progress, node)| moves(progress, node)) {
         return Ok(());
@@ -65,7 +65,8 @@ const fn is_over(node: &Progress) -> bool {
     )
 }
 
-/// Every node is over.
+/// Ends a plan whose nodes are all updated or skipped. Any skipped node makes it `Failed`, because
+/// the versions are mixed.
 fn end_forward(state: &mut State, context: &mut Context<'_>, plan: &Plan) -> Result<(), Refusal> {
     if plan.notice_until_run_ms.is_some() {
         return Ok(());
@@ -81,6 +82,8 @@ fn end_forward(state: &mut State, context: &mut Context<'_>, plan: &Plan) -> Res
     })
 }
 
+/// Ends a finished rollback as `RolledBack`, or as `Failed` if any node may still run the new
+/// release.
 fn end_back(state: &mut State, context: &mut Context<'_>, plan: &Plan) -> Result<(), Refusal> {
     if plan
         .nodes
@@ -92,12 +95,12 @@ fn end_back(state: &mut State, context: &mut Context<'_>, plan: &Plan) -> Result
     let left = |(name, node): &(&NodeName, &Progress)| {
         let stays = matches!(
             node.status,
-            // Released past its boundary, it may run either.
+            // A node whose slot was released after its restart permit may run either binary.
             progress::Status::Updated | progress::Status::Updating { .. }
         );
         let skipped = matches!(node.status, progress::Status::Skipped { .. });
         let failed = matches!(node.status, progress::Status::Failed { .. });
-        // Skipped before its boundary, it was never on it.
+        // A node that was skipped before it got a permit never ran the new binary.
         let stays = stays || (skipped && node.permitted);
         stays || (failed && !plan.takes_back(name)) || waits_on_new(state, plan, name, node)
     };
@@ -118,7 +121,7 @@ fn end_back(state: &mut State, context: &mut Context<'_>, plan: &Plan) -> Result
     })
 }
 
-/// True while the rollback has work left at this node.
+/// Returns whether the plan's rollback still has to roll back this node.
 pub fn needs_back(plan: &Plan, name: &NodeName, node: &Progress) -> bool {
     let leaves = matches!(
         node.status,
@@ -127,13 +130,15 @@ pub fn needs_back(plan: &Plan, name: &NodeName, node: &Progress) -> bool {
             | progress::Status::Updating { .. }
             | progress::Status::RollingBack { .. }
     );
-    // A node that ran the target before the plan began is where it was.
+    // A node that already ran the target before the plan started has nothing to roll back.
     let moved = node.permitted || matches!(node.status, progress::Status::Failed { .. });
     plan.takes_back(name) && leaves && moved
 }
 
-/// A node of the plan whose host still works, or may work, for it. Once one needs an operator no other is rolled back:
-/// then those that failed, or that answered and would be taken again, are given up too.
+/// Returns a node whose host is working, or may be working, for this plan.
+///
+/// Once a node needs an operator, no other node is rolled back. Nodes that failed or are waiting
+/// for another grant then no longer count, or the plan would never end.
 pub(super) fn in_hand<'a>(state: &'a State, plan: &'a Plan) -> Option<&'a NodeName> {
     let needs_operator =
         |node: &Progress| matches!(node.status, progress::Status::NeedsOperator { .. });
@@ -143,7 +148,7 @@ pub(super) fn in_hand<'a>(state: &'a State, plan: &'a Plan) -> Option<&'a NodeNa
         .find_map(|(name, progress, node)| {
             let given_up = match progress.status {
                 progress::Status::Skipped { .. } | progress::Status::NeedsOperator { .. } => true,
-                // Whoever cancels takes it as it is: no host does anything more for it.
+                // A cancellation leaves a failed node as it is, so its host has no more work.
                 progress::Status::Failed { .. } => broken || plan.cancelling,
                 _ => broken && node.answered.is_some(),
             };
@@ -152,7 +157,8 @@ pub(super) fn in_hand<'a>(state: &'a State, plan: &'a Plan) -> Option<&'a NodeNa
         })
 }
 
-/// Released by an operator, it has no intent any more.
+/// Returns whether the node is being updated. A node whose slot an operator released has no intent,
+/// and does not count.
 const fn moves(progress: &Progress, node: &Node) -> bool {
     matches!(progress.status, progress::Status::Updating { .. }) && node.intent.is_some()
 }
