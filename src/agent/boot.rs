@@ -1,4 +1,5 @@
-//! The boot-time clock: it counts while the host sleeps and never jumps. What a time means is not known here.
+//! The clock of the host state machine. It reads `CLOCK_BOOTTIME`, which never jumps and keeps
+//! counting while the host is suspended.
 
 #[cfg(not(feature = "replay"))]
 use std::fs;
@@ -10,7 +11,8 @@ use rustix::time::{ClockId, clock_gettime};
 use super::machine::Now;
 use crate::base::digest::Digest;
 
-/// Which boot this is.
+/// The clock of the current boot. It holds a digest of the boot ID, because times from different
+/// boots cannot be compared.
 #[derive(Debug, Clone, Copy)]
 pub struct Boot(Digest);
 
@@ -21,7 +23,7 @@ impl Boot {
         Ok(Self(Digest::of(id.trim().as_bytes())))
     }
 
-    /// The same on every host on which a run is replayed.
+    /// Uses a fixed boot ID, so that a replayed run is the same on every host.
     #[cfg(feature = "replay")]
     pub fn read() -> io::Result<Self> {
         Ok(Self(Digest::of(b"replayed")))

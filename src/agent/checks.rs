@@ -1,5 +1,7 @@
-//! What a host asks before a new release counts as good there: numbers of a Prometheus server, programs of its own. They
-//! stand in the host's own file, never in a plan.
+//! Host checks: Prometheus queries and local commands that must pass before a new release is
+//! accepted on this host.
+//!
+//! They are defined only in the host's configuration file, never in a plan.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,33 +14,36 @@ use super::outgoing::{Trust, builder, cause};
 use super::program;
 use crate::base::address::without_secrets;
 
-/// By name.
+/// The configured checks, by name.
 pub type Checks = BTreeMap<String, Check>;
 
-/// Either `prometheus` with `query` and a bound, or `command`.
+/// One check. It has either `prometheus` with a `query` and at least one bound, or a `command`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Check {
-    /// `http://host:9090`
+    /// The server's URL, such as `http://host:9090`.
     pub prometheus: Option<String>,
-    /// In PromQL. Every value that it gives is compared.
+    /// A PromQL query. Every value in its result must be within the bounds.
     pub query: Option<String>,
+    /// The maximum allowed value.
     pub most: Option<f64>,
+    /// The minimum allowed value.
     pub least: Option<f64>,
-    /// A program with its arguments; 0 is yes.
+    /// A program and its arguments. The check passes if it exits with 0.
     pub command: Vec<String>,
 }
 
-/// What speaks against the release, or that nobody can tell.
+/// Why a check did not pass.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Objection {
+    /// The check ran, and its result counts against the release.
     Failed(String),
-    /// No answer is no verdict.
+    /// The check produced no result, so it neither passes nor fails the release.
     Unknown(String),
 }
 
 impl Check {
-    /// Why it cannot be used.
+    /// Returns why the check's configuration is invalid, if it is.
     pub fn problem(&self) -> Option<&'static str> {
         let asks = self.prometheus.is_some();
         let bounded = self.most.is_some() || self.least.is_some();
@@ -54,6 +59,7 @@ impl Check {
         }
     }
 
+    /// Runs the check once.
     pub async fn ask(&self, node: &str, within: Duration) -> Result<(), Objection> {
         let Some(server) = &self.prometheus else {
             let ran = program::run(&self.command, node, "", within).await;
@@ -110,7 +116,8 @@ async fn answered(server: &str, query: &str, within: Duration) -> Result<Value, 
     }
 }
 
-/// Of an instant vector or a scalar (Prometheus, "HTTP API", "Expression query result formats").
+/// Extracts the labels and values of an instant vector or a scalar. See "Expression query result
+/// formats" in the Prometheus HTTP API documentation.
 fn values(answer: &Value) -> Result<Vec<(String, f64)>, String> {
     let (kind, result) = (
         answer["data"]["resultType"].as_str(),

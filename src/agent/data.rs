@@ -1,6 +1,17 @@
-//! The database's data, copied before a release that changes their form, and put back with the program that left them so.
-//! Nothing here is touched while the database runs. The copy lies in a directory of ours among the data: on the same disk,
-//! whatever is mounted where.
+//! Copies the database's data directory before a release that changes the data format
+//! (`--back-up-data`), and restores the copy when the previous binary is rolled back to.
+//!
+//! Data is copied and restored only while the database is stopped. The copies are stored inside the
+//! data directory, so they are on the same file system regardless of mount points:
+//!
+//! ```text
+//! DATA_DIR/.aegis-updates/
+//!     PLAN-DIGEST/   the data as binary DIGEST left it before PLAN
+//!     copying/       a copy in progress
+//!     going-back/    a copy that is being restored
+//!     given-up/      the data that the last restore replaced
+//!     outdated/      a copy that must no longer be restored
+//! ```
 
 mod copying;
 
@@ -17,17 +28,19 @@ use crate::base::digest::Digest;
 const OWN: &str = ".aegis-updates";
 /// The copies that the data checks keep. They are not part of the data either.
 pub const COPIES: &str = ".aegis-updates-copies";
-/// Not whole yet.
+/// Holds a copy until it is complete.
 const COPYING: &str = "copying";
-/// What a newer program wrote. Until the next copy somebody can look there for what is missing.
+/// Holds the newer data that a restore replaced. An operator can recover records from it until the
+/// next copy is made.
 const GIVEN_UP: &str = "given-up";
-/// Of a program that serves with newer data by now. It goes with the next copy.
+/// Holds a copy whose binary has since served newer data. The next copy deletes it.
 const OUTDATED: &str = "outdated";
-/// A copy whose files are being moved back.
+/// Holds a copy while its files are moved back into place.
 const GOING_BACK: &str = "going-back";
-/// A directory, its parent, and as many as an empty one has.
+/// The free inodes to require: the copy's directory, its parent and a small margin.
 const INODES_NEEDED: u64 = 8;
 
+/// The database's data directory and the copies inside it.
 #[derive(Debug, Clone)]
 pub struct Data {
     directory: PathBuf,
@@ -52,7 +65,8 @@ impl Data {
         self.directory.join(OWN)
     }
 
-    /// Whether a copy could be made, as far as that shows while the database runs. Blocking.
+    /// Checks that the directory is writable and has space for a copy of the data at its current
+    /// size. Blocking.
     pub fn has_room(&self) -> Result<(), binary::Error> {
         require_writable(&self.directory)?;
         let size = size(&self.directory).map_err(binary::Error::Staging)?;
@@ -62,7 +76,10 @@ impl Data {
         require_room(&self.directory, size, INODES_NEEDED)
     }
 
-    /// The newest of another program stays too: of two updates in a row both can be taken back.
+    /// Copies the data, unless this plan has already done so.
+    ///
+    /// The newest copy of a different binary is kept, so that two consecutive updates can both be
+    /// rolled back.
     pub async fn copy(&self, wanted: &DataCopy, lock: &ExecutorLock) -> Result<(), Trouble> {
         let (data, DataCopy { of, plan, .. }) = (self.clone(), wanted.clone());
         let whole = self.own().join(format!("{plan}-{of}"));
@@ -91,7 +108,8 @@ impl Data {
         Ok(kept.await?)
     }
 
-    /// What is not needed any more once these data are copied: all but the newest copy that another program left. Blocking.
+    /// Makes space for a copy of binary `of` by deleting everything except the newest copy of a
+    /// different binary. Blocking.
     fn make_way(&self, of: &Digest) -> Result<(), Error> {
         let of = of.to_string();
         let own = self.own();
@@ -112,7 +130,8 @@ impl Data {
         go.into_iter().try_for_each(|path| remove_all(path))
     }
 
-    /// Whether this program would meet data that a newer one wrote, and its own are kept. Blocking.
+    /// Whether data must be restored before this binary starts, because it has a copy or a restore
+    /// was interrupted. Blocking.
     pub fn is_kept_for(&self, program: &Digest) -> bool {
         self.copy_of(program).is_some() || self.own().join(GOING_BACK).exists()
     }
@@ -124,8 +143,10 @@ impl Data {
         copy.map(|copy| copy.path())
     }
 
-    /// This program has proven itself on the data as they are, as after a downgrade. Its next start must not bring
-    /// those back that it left long ago. Blocking.
+    /// Marks this binary's copy as outdated. Blocking.
+    ///
+    /// Called once the binary has been verified on the current data, for example after a downgrade.
+    /// Its next start would otherwise replace that data with the old copy.
     pub fn retire(&self, program: &Digest) -> Result<(), Error> {
         let Some(copy) = self.copy_of(program) else {
             return Ok(());
@@ -135,7 +156,8 @@ impl Data {
         rename_durably(&copy, &outdated)
     }
 
-    /// Its own data, where they are kept; `false`: they are as it left them. Blocking.
+    /// Restores this binary's copy and moves the current data aside. Returns `false` if there is
+    /// nothing to restore. Safe to repeat after a crash. Blocking.
     pub fn put_back(&self, program: &Digest) -> Result<bool, Error> {
         if let Some(copy) = self.copy_of(program) {
             let given_up = self.own().join(GIVEN_UP);
@@ -148,7 +170,8 @@ impl Data {
         self.finish()
     }
 
-    /// Whoever was interrupted had moved all that was there out of the way.
+    /// Moves the files of a restore in progress into place, and returns whether there was one. The
+    /// staging directory only exists once all the newer data has been moved aside.
     fn finish(&self) -> Result<bool, Error> {
         let going_back = self.own().join(GOING_BACK);
         if !going_back.exists() {
@@ -163,7 +186,7 @@ impl Data {
         Ok(true)
     }
 
-    /// Without our own.
+    /// Lists the data directory, without the directories that hold copies.
     fn entries(&self) -> Result<Vec<PathBuf>, Error> {
         let mut entries = entries(&self.directory)?;
         entries.retain(|entry| !is_ours(entry));
@@ -189,7 +212,7 @@ fn remove_all(directory: &Path) -> Result<(), Error> {
     }
 }
 
-/// What the files take on disk.
+/// Returns the disk usage of the data in bytes, without the copies.
 fn size(directory: &Path) -> Result<u64, Error> {
     use std::os::unix::fs::MetadataExt as _;
     let mut sum: u64 = 0;
@@ -206,7 +229,7 @@ fn size(directory: &Path) -> Result<u64, Error> {
     Ok(sum)
 }
 
-/// A copy takes neither room nor time on some file systems.
+/// Whether the file system supports reflinks, which make a copy take almost no space or time.
 pub fn shares_blocks(directory: &Path) -> bool {
     let made = || tempfile::tempfile_in(directory);
     let (Ok(mut from), Ok(to)) = (made(), made()) else {
@@ -273,7 +296,7 @@ mod tests {
         place.copy(&old, 1).await;
         place.write("keys", "new");
         place.write("more", "new");
-        // Tried again: the new program has been there.
+        // A retry must keep the first copy, because the new binary has changed the data.
         place.copy(&old, 1).await;
         assert!(!place.data.put_back(&new).unwrap());
         assert!(place.data.is_kept_for(&old));
@@ -286,12 +309,13 @@ mod tests {
         let given_up = format!("{OWN}/{GIVEN_UP}/more");
         assert_eq!(place.read(&given_up).as_deref(), Some("new"));
         assert!(!place.data.put_back(&old).unwrap());
-        // Another plan has a copy of its own, and the place for it.
+        // Another plan makes its own copy, and deletes the replaced data to make space.
         place.copy(&old, 2).await;
         assert_eq!(place.read(&given_up), None);
     }
 
-    /// A release was taken back, and the one before it failed as well: the first program met data that it could not read.
+    /// If two consecutive releases are rolled back, the oldest binary needs its own copy, because
+    /// it cannot read the newer data.
     #[tokio::test]
     async fn two_updates_in_a_row_go_back_and_a_third_makes_way() {
         let place = Place::new();
@@ -305,7 +329,7 @@ mod tests {
         assert!(place.data.put_back(&third).unwrap());
         assert!(place.data.put_back(&second).unwrap());
         assert_eq!(place.read("keys").as_deref(), Some("2"));
-        // Of one program the newest data count.
+        // Only the newest copy of each binary is kept.
         place.write("keys", "4");
         place.copy(&second, 4).await;
         place.write("keys", "5");
@@ -326,7 +350,7 @@ mod tests {
         assert_eq!(place.read("keys").as_deref(), Some("new"));
     }
 
-    /// Killed between any two renames, the next start ends with the same.
+    /// If the daemon is killed between any two renames, the next attempt has the same result.
     #[tokio::test]
     async fn what_was_interrupted_is_finished() {
         for moved in 0..3 {

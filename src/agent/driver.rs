@@ -1,5 +1,10 @@
-//! The loop around the host's machine: it tells the machine what the log says, what was seen and what
-//! came of its acts, and does what the machine asks for, in that order. It decides nothing.
+//! The event loop around the pure host state machine (`advance`).
+//!
+//! The driver feeds the state machine the replicated state, health probes and the results of
+//! effects. It then performs the returned actions in order: persisting the ledger (the host's
+//! durable record of its progress), running an effect, requesting a permit from the leader or
+//! sending a report. It also sends health samples to the leader and updates the readiness endpoint.
+//! All decisions are made by the state machine.
 
 use std::collections::VecDeque;
 use std::future::pending;
@@ -22,22 +27,24 @@ use super::readiness::{State, Switch};
 use crate::fleet::intent::Permit;
 use crate::fleet::observation::Observation;
 
-/// How often the machine of a node in hand is told the time when nothing else wakes it. Waits that end by time alone,
-/// and looks, have times of their own.
+/// How often the state machine gets a tick during an update. Timeouts and probes have their own
+/// timers.
 const TICK: Duration = Duration::from_millis(200);
-/// How often an idle database is looked at: as often as the leader wants to hear of it.
+/// The probe interval outside an update. It matches the rate at which the leader needs samples.
 const PROBE_IDLE: Duration = Duration::from_secs(1);
-/// A database whose keeper is gone stays down after its next crash.
+/// How often to check that the process manager is running. Without it, the database would stay down
+/// after its next crash.
 const TEND_EVERY: Duration = Duration::from_secs(1);
 const SAMPLE_EVERY: Duration = Duration::from_secs(1);
-/// Some databases undo a drain by themselves, Aegis with its next heartbeat in five seconds.
+/// How often a drain is repeated. Some databases undo it automatically: Aegis does so with its next
+/// heartbeat, within five seconds.
 const DRAIN_AGAIN: Duration = Duration::from_secs(2);
-/// A database that takes longer to answer is not healthy; one look must not hold up the next for ever.
+/// Keeps a hung probe from blocking the next one. A database that takes this long is not healthy.
 const PROBE_MAX: Duration = Duration::from_secs(10);
-/// Reports wait here only while one is on its way; the machine says a lost one again.
+/// Reports queue up only while another is being sent. The state machine repeats a dropped one.
 const REPORTS_WAITING_MAX: usize = 16;
 
-/// One host's machine and all that it works with.
+/// The host state machine and the interfaces through which it acts.
 pub struct Driver {
     pub host: Host,
     pub effects: Arc<dyn HostEffects>,
@@ -46,27 +53,28 @@ pub struct Driver {
     pub boot: Boot,
 }
 
-/// What the parts of the driver that run beside it tell it.
+/// A message from a background task to the loop.
 enum News {
     Input(Input),
     Probed(Option<HealthProbe>),
 }
 
-/// What is under way beside the loop.
+/// The loop's record of its background tasks and their latest results.
 struct Background {
     news: mpsc::UnboundedSender<News>,
     reports: mpsc::Sender<Observation>,
     probing: bool,
-    /// When the newest look began.
+    /// When the latest probe started.
     probed_at: Option<Instant>,
     sampled: Option<(Instant, Urgent)>,
     drained_at: Option<Instant>,
+    /// The ID of the running effect, and the token that cancels it.
     act: Option<(u64, CancellationToken)>,
     newest: Option<HealthProbe>,
     ready: bool,
 }
 
-/// What of a sample the leader must know at once.
+/// The parts of a health sample whose change is sent to the leader immediately.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Urgent {
     term: u64,
@@ -76,8 +84,10 @@ struct Urgent {
 }
 
 impl Driver {
-    /// Runs until `stop` changes; an act in flight is then left to end by itself, or by the next daemon.
-    /// Gives an error when the ledger could not be written: nothing may be done that it does not hold.
+    /// Runs until `stop` changes. An effect that is still running is left to finish, or to be
+    /// killed by the next daemon.
+    ///
+    /// Fails if the ledger cannot be written, because the host must not act without recording it.
     pub async fn run(mut self, mut stop: watch::Receiver<bool>) -> Result<(), files::Error> {
         let (news, mut arriving) = mpsc::unbounded_channel();
         let (reports, waiting) = mpsc::channel(REPORTS_WAITING_MAX);
@@ -120,11 +130,13 @@ impl Driver {
         ended
     }
 
-    /// What is told again and again, because only changes of it mean something.
+    /// Feeds the current cluster state and time to the state machine, which reacts only to changes.
+    /// Then starts any probe, sample or drain renewal that is due.
     async fn lap(&mut self, background: &mut Background) -> Result<(), files::Error> {
         let age = u64::try_from(self.link.contact_age().as_millis()).unwrap_or(u64::MAX);
         let at_ms = boot::now_ms().saturating_sub(age);
-        // In this order: what is proven to be current is known before the proof.
+        // `Contact` asserts that the applied state is current, so that state must be delivered
+        // first.
         if let Some(applied) = self.link.applied() {
             if applied.generation > self.host.ledger.newest {
                 self.effects.forget();
@@ -143,7 +155,7 @@ impl Driver {
         Ok(())
     }
 
-    /// The next time at which there is something to do that no event announces.
+    /// Returns the next time at which a probe, a sample or a state machine timeout is due.
     fn due(&self, background: &Background) -> Option<Instant> {
         let probe = match background.probing {
             true => None,
@@ -152,12 +164,12 @@ impl Driver {
         let now_ms = boot::now_ms();
         let machine = self.host.due_ms(now_ms);
         let machine = machine.map(|due| Instant::now() + Duration::from_millis(due - now_ms));
-        // Also while a probe takes long: the leader must not take this host for a silent one.
+        // Samples continue during a slow probe, or the leader would consider this host unreachable.
         let sample = background.sampled.map(|(at, _)| at + SAMPLE_EVERY);
         [probe, machine, sample].into_iter().flatten().min()
     }
 
-    /// A node in hand is looked at as its plan says.
+    /// Returns the probe interval. During an update, the plan sets it.
     fn probe_every(&self) -> Duration {
         match self.in_hand() {
             true => self.host.probe_pace().0.as_duration(),
@@ -165,6 +177,7 @@ impl Driver {
         }
     }
 
+    /// Whether the host has work for which it has not yet produced a result.
     fn in_hand(&self) -> bool {
         let work = self.host.ledger.work.as_ref();
         work.is_some_and(|work| !work.is_answered())
@@ -181,7 +194,8 @@ impl Driver {
                 self.show_ready(background);
                 self.sample(background);
                 if let Some(why) = &probe.unseen {
-                    // Said once. Nothing may be done on it, so the machine does not hear of it.
+                    // Log each reason once. The state machine must not act on a failed inspection,
+                    // so it does not receive this probe.
                     if known.is_none_or(|known| known.unseen != probe.unseen) {
                         tracing::warn!(why, "failed to inspect the database process");
                     }
@@ -204,6 +218,7 @@ impl Driver {
         self.tell(background, input).await
     }
 
+    /// Passes one input to the state machine and performs the resulting actions in order.
     async fn tell(
         &mut self,
         background: &mut Background,
@@ -228,7 +243,8 @@ impl Driver {
                 self.show_ready(background);
             }
             Action::HealthProbe => self.probe(background),
-            // A full queue drops it: it is said again until the log shows it.
+            // A full queue drops the report. It is repeated until it appears in the replicated
+            // state.
             Action::Propose(observation) => drop(background.reports.try_send(observation)),
             Action::Ask(permit) => self.ask(background, permit),
             Action::Run { id, act } => self.start(background, id, act),
@@ -237,17 +253,20 @@ impl Driver {
         Ok(())
     }
 
-    /// `/ready` is the machine's word *and* the database's own. A daemon that does not find the process, on any host for
-    /// the same reason, must not take a database from its clients that serves them.
+    /// Sets the node ready if the state machine allows traffic and the database responds as
+    /// healthy.
+    ///
+    /// Failing to find the database's process does not make the node unready. The cause could be
+    /// the same on every host, and would then take all healthy databases out of rotation.
     fn show_ready(&self, background: &Background) {
         let newest = background.newest.as_ref();
-        // Asked at the wrong place, a database that runs has said nothing.
+        // Ignore the probe if the process is running but was probed at the wrong address.
         let is_there = |probe: &&HealthProbe| probe.unseen.is_none() || probe.process.is_none();
         let answers = newest.filter(is_there).map(|probe| probe.answers);
         let (state, reason) = match (background.ready, answers) {
             (true, Some(true)) => (State::Ready, "the database is healthy"),
             (true, Some(false)) => (State::Drained, "the database is not healthy"),
-            // A daemon that has just started knows nothing new: what was said before it stands.
+            // There is no usable probe, as after a daemon restart, so keep the previous state.
             (true, None) => return,
             (false, _) => (State::Drained, "the node is being updated"),
         };
@@ -271,12 +290,13 @@ impl Driver {
             if probe.is_err() {
                 tracing::warn!("database probe timed out");
             }
-            // The loop has ended when nobody listens.
+            // Sending fails only if the loop has ended.
             let _ = news.send(News::Probed(probe.ok()));
         });
     }
 
-    /// Each second, and at once when a leader that knows nothing has begun, or what gates look at changed.
+    /// Sends a health sample to the leader every second. Sends one immediately if there is a new
+    /// leader, which has no samples yet, or if a value used by the safety checks has changed.
     fn sample(&self, background: &mut Background) {
         let Some(probe) = background.newest.clone() else {
             return;
@@ -321,7 +341,7 @@ impl Driver {
                 Err(error @ (WriteError::Refused(_) | WriteError::NotWritten(_))) => {
                     error.to_string()
                 }
-                // It shows in what is applied, or its lease ends unused.
+                // Either the permit appears in the applied state, or its lease expires unused.
                 Ok(()) | Err(WriteError::OutcomeUnknown) => return,
             };
             tracing::info!(reason, "permit not granted");
@@ -329,6 +349,8 @@ impl Driver {
         });
     }
 
+    /// Runs an effect in the background and sends its result to the loop. A panic is reported as a
+    /// permanent failure.
     fn start(&self, background: &mut Background, id: u64, act: Effect) {
         tracing::info!(id, act = act.name(), "acting");
         let (effects, news) = (self.effects.clone(), background.news.clone());
@@ -382,7 +404,7 @@ fn is_due(last: Option<Instant>, every: Duration) -> bool {
     last.is_none_or(|last| last.elapsed() >= every)
 }
 
-/// One report after another, so that a later one never overtakes an earlier.
+/// Sends reports one at a time, so that they reach the log in order.
 async fn report(
     link: Arc<dyn Link>,
     mut waiting: mpsc::Receiver<Observation>,
@@ -400,7 +422,7 @@ async fn report(
     }
 }
 
-/// Looks after whoever looks after the database, and has the log told.
+/// Keeps the process manager running, and passes each repair to the state machine to be reported.
 async fn tend(effects: Arc<dyn HostEffects>, news: mpsc::UnboundedSender<News>) {
     let mut problem = None;
     loop {

@@ -1,5 +1,7 @@
-//! What the driver does to the machine it stands on. Production has one implementation, the executor; a test in
-//! one process has databases that are plain values. Which of it is done, and when, is the machine's.
+//! The interface through which the driver acts on its host.
+//!
+//! The executor is the only production implementation. In-process tests implement it with model
+//! databases. The host state machine decides which effect runs and when.
 
 use futures_util::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
@@ -12,23 +14,28 @@ use super::readiness::Switch;
 use crate::base::duration::Millis;
 use crate::fleet::view::Sample;
 
+/// All the local I/O that the driver needs.
 pub trait HostEffects: Send + Sync + 'static {
-    /// The ledger is durable when it returns.
+    /// Persists the ledger, the host's record of its progress. It is durable when this returns.
     fn keep(&self, ledger: &Ledger) -> BoxFuture<'_, Result<(), files::Error>>;
 
-    /// `unwanted`: an effect that does not end early still gives up a part of it that only waits, as a download does.
+    /// Runs one effect, such as staging a binary or stopping the database.
+    ///
+    /// An effect that cannot be cancelled as a whole still uses `cancel` to abandon a step that
+    /// only waits, such as a download.
     fn run<'a>(
         &'a self,
         effect: &'a Effect,
         unwanted: &'a CancellationToken,
     ) -> BoxFuture<'a, Result<Gave, Failure>>;
 
+    /// Checks the database's process, the installed file and the database's health.
     fn probe(&self, drained: bool, patience: Millis) -> BoxFuture<'_, HealthProbe>;
 
-    /// A new plan asks for this host: what a process manager said a while ago is asked anew.
+    /// Discards the process manager's cached status. Called when the node gets a new intent.
     fn forget(&self) {}
 
-    /// What the leader is told. `look` is the newest.
+    /// Builds the health sample for the leader from the latest `probe`.
     fn sample<'a>(
         &'a self,
         ledger: &'a Ledger,
@@ -36,11 +43,11 @@ pub trait HostEffects: Send + Sync + 'static {
         switch: &'a Switch,
     ) -> BoxFuture<'a, Sample>;
 
-    /// Some databases undo a drain by themselves.
+    /// Repeats the drain request, because some databases undo a drain automatically.
     fn drain_again(&self) -> BoxFuture<'_, Result<(), adapter::Error>>;
 
-    /// Asked every second: whoever starts the database again after a crash must be there. Says what was put
-    /// right. Databases that are plain values need nobody.
+    /// Restarts the process manager if it has died, and returns a description of the repair. Called
+    /// every second. The default does nothing, which suits model databases.
     fn tend(&self) -> BoxFuture<'_, Result<Option<String>, process::Error>> {
         Box::pin(async { Ok(None) })
     }

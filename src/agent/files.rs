@@ -1,5 +1,5 @@
-//! Files that are wholly there or not there at all, and work on them away from the runtime's threads.
-//! What a file means is known by whoever writes it.
+//! File system helpers: atomic and durable writes, errors that name the operation and the path, and
+//! a way to run blocking work from async code.
 
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
@@ -9,18 +9,19 @@ use std::path::{Path, PathBuf};
 
 use aegis_updates_raft::fail_point::fail_point;
 
-/// Input or output failed; the text does not repeat the source.
+/// An I/O error with its operation and path. The message does not include `source`.
 #[derive(Debug, thiserror::Error)]
 #[error("failed to {doing} {}", .path.display())]
 pub struct Error {
-    /// What was tried, as in "failed to rename".
+    /// The operation, worded to follow "failed to".
     pub doing: &'static str,
     pub path: PathBuf,
     pub source: io::Error,
 }
 
 impl Error {
-    /// No room, no inodes, or over quota: the remedy is the operator's, and no retry helps.
+    /// Whether the file system is out of space, inodes or quota. Retrying does not help until an
+    /// operator frees some.
     pub fn is_disk_full(&self) -> bool {
         matches!(
             self.source.kind(),
@@ -28,7 +29,7 @@ impl Error {
         )
     }
 
-    /// A file system that is mounted read-only, or a directory that belongs to others.
+    /// Whether the file system is read-only or permission was denied.
     pub fn is_not_writable(&self) -> bool {
         matches!(
             self.source.kind(),
@@ -41,7 +42,7 @@ impl Error {
     }
 }
 
-/// The error for a failed call: `.map_err(at("open", path))`.
+/// Adds the operation and path to an I/O error: `.map_err(at("open", path))`.
 pub fn at(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Error + use<> {
     let path = path.to_owned();
     move |source| Error {
@@ -51,7 +52,7 @@ pub fn at(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Error +
     }
 }
 
-/// As `at`, for system calls that answer with a bare error number.
+/// Like `at`, for system calls that return an `Errno`.
 pub fn errno_at(
     doing: &'static str,
     path: &Path,
@@ -60,7 +61,8 @@ pub fn errno_at(
     move |errno| failed(errno.into())
 }
 
-/// Replaces `path` by a file of these bytes; after a crash it is the old or the new one, whole.
+/// Atomically replaces `path`. After a crash, the file has either its old or its new contents in
+/// full.
 pub fn write_durably(path: &Path, bytes: &[u8], mode: u32) -> Result<(), Error> {
     let aside = beside(path, ".", ".writing");
     let mut file = OpenOptions::new()
@@ -84,7 +86,7 @@ pub fn rename_durably(from: &Path, to: &Path) -> Result<(), Error> {
     sync_parent(to)
 }
 
-/// Removes a file, durably; one that is not there is removed already.
+/// Removes a file and syncs its directory. A missing file is not an error.
 pub fn remove_durably(path: &Path) -> Result<(), Error> {
     match fs::remove_file(path) {
         Ok(()) => {
@@ -96,7 +98,8 @@ pub fn remove_durably(path: &Path) -> Result<(), Error> {
     }
 }
 
-/// A rename, a creation or a removal lasts only once the directory that holds it is synced.
+/// Syncs the directory that contains `path`. A rename, creation or removal is not durable until
+/// then.
 pub fn sync_parent(path: &Path) -> Result<(), Error> {
     let directory = parent(path);
     File::open(directory)
@@ -104,7 +107,7 @@ pub fn sync_parent(path: &Path) -> Result<(), Error> {
         .map_err(at("sync the directory", directory))
 }
 
-/// What lies in it.
+/// Returns the paths of a directory's entries.
 pub fn entries(directory: &Path) -> Result<Vec<PathBuf>, Error> {
     let listed = fs::read_dir(directory).map_err(at("list", directory))?;
     let entries = listed.map(|entry| entry.map(|entry| entry.path()));
@@ -113,7 +116,7 @@ pub fn entries(directory: &Path) -> Result<Vec<PathBuf>, Error> {
         .map_err(at("list", directory))
 }
 
-/// `None`: there is no such file.
+/// Reads a file, or returns `None` if it does not exist.
 pub fn read_if_present(path: &Path) -> Result<Option<Vec<u8>>, Error> {
     match fs::read(path) {
         Ok(bytes) => Ok(Some(bytes)),
@@ -122,7 +125,8 @@ pub fn read_if_present(path: &Path) -> Result<Option<Vec<u8>>, Error> {
     }
 }
 
-/// The sibling of `path` called `<before><its name><after>`.
+/// Returns a path in the same directory as `path`, with a prefix and a suffix added to the file
+/// name.
 pub fn beside(path: &Path, before: &str, after: &str) -> PathBuf {
     let mut name = OsString::from(before);
     name.push(path.file_name().unwrap_or_default());
@@ -130,7 +134,7 @@ pub fn beside(path: &Path, before: &str, after: &str) -> PathBuf {
     path.with_file_name(name)
 }
 
-/// The directory that holds `path`; for a bare name, the working directory.
+/// Returns the directory that contains `path`, or `.` for a bare file name.
 pub fn parent(path: &Path) -> &Path {
     match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
@@ -138,20 +142,20 @@ pub fn parent(path: &Path) -> &Path {
     }
 }
 
-/// Runs blocking work on a thread for such work and waits for it.
+/// Runs `work` on Tokio's blocking thread pool and returns its result. A panic is propagated.
 #[cfg(not(feature = "replay"))]
 pub async fn off_runtime<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     match tokio::task::spawn_blocking(work).await {
         Ok(done) => done,
         Err(error) => match error.try_into_panic() {
             Ok(panic) => std::panic::resume_unwind(panic),
-            // Only a runtime that shuts down cancels such work, and it drops this future next.
+            // The task is only cancelled when the runtime shuts down, which drops this future next.
             Err(_) => std::future::pending().await,
         },
     }
 }
 
-/// A run that is replayed has one thread.
+/// Runs `work` inline, because a replayed run is single-threaded.
 #[cfg(feature = "replay")]
 pub async fn off_runtime<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     work()

@@ -1,5 +1,5 @@
-//! Waiting for a database to be well: N looks in a row, with the expected version, within a deadline.
-//! What a single look means is the adapter's knowledge.
+//! Waits for a database to become healthy: a number of consecutive successful probes with the
+//! expected version, within a deadline. The Aegis adapter interprets each response.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::plans::version;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// It is not what was put there.
+    /// The database is healthy, but it is not running the version that was installed.
     #[error("the database is healthy but reports version {found}; the plan expects {expected}")]
     WrongVersion { expected: String, found: String },
     #[error("the database did not become healthy within {deadline:?}; last probe: {}", .last.detail)]
@@ -31,8 +31,10 @@ impl Error {
     }
 }
 
-/// Returns the last of `successes` healthy looks in a row. As many with another version are an answer
-/// too: waiting longer would not change what runs.
+/// Probes until `successes` consecutive results are healthy, and returns the last one.
+///
+/// The same number of consecutive results with the wrong version fails early, because waiting
+/// longer would not change the version.
 async fn wait(
     look: impl AsyncFn() -> HealthSample,
     check: &HealthCheck,
@@ -84,19 +86,21 @@ fn judge(sample: &HealthSample, expected_version: Option<&str>) -> Verdict {
     }
 }
 
-/// A database's `/health` URL, judged as Aegis answers it, and how often, how many times and how long to ask.
+/// The URL of an Aegis-style `/health` endpoint, and how to poll it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HealthCheck {
     pub url: String,
-    /// Of one look.
+    /// The timeout of a single probe.
     pub timeout: Duration,
     pub interval: Duration,
+    /// The number of consecutive healthy probes required.
     pub successes: u32,
+    /// How long to wait in total.
     pub deadline: Duration,
 }
 
 impl HealthCheck {
-    /// SURFACE's defaults.
+    /// Creates a check with the default timing.
     pub fn new(url: impl Into<String>) -> Self {
         Self {
             url: url.into(),
@@ -112,7 +116,8 @@ impl HealthCheck {
     }
 }
 
-/// One look. A URL that cannot be asked is not healthy, and the detail says why.
+/// Probes the database once. A failed request gives an unhealthy sample, with the reason in its
+/// `detail`.
 pub async fn check_node_health(check: &HealthCheck) -> HealthSample {
     match check.client() {
         Ok(client) => aegis::look(&client, &check.url).await,
@@ -120,6 +125,8 @@ pub async fn check_node_health(check: &HealthCheck) -> HealthSample {
     }
 }
 
+/// Polls the database until it is consistently healthy and, if `expected_version` is given, reports
+/// that version.
 pub async fn wait_for_healthy(
     check: &HealthCheck,
     expected_version: Option<&str>,
@@ -149,7 +156,8 @@ mod tests {
         }
     }
 
-    /// Gives `looks` one after another, and again from the first; answers with the looks taken too.
+    /// Runs the wait against `samples`, repeated in a cycle. Also returns the number of probes
+    /// made.
     async fn outcome(looks: Vec<HealthSample>) -> (Result<HealthSample, Error>, usize) {
         let taken = Mutex::new(0);
         let look = async || {

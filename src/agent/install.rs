@@ -1,5 +1,5 @@
-//! Where this host's database is installed: one file, or a directory with several that a symbolic link leads to. Either way
-//! one rename puts another release in place.
+//! Describes where the database is installed: either a single binary, or a release directory behind
+//! a symbolic link. In both cases, one atomic rename installs another release.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,7 @@ use super::files;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Install {
     program: PathBuf,
-    /// Leads to the directory in which the program lies with all that belongs to it.
+    /// For a multi-file release, the symbolic link to the directory that contains the binary.
     link: Option<PathBuf>,
 }
 
@@ -18,7 +18,7 @@ impl Install {
         Self { program, link }
     }
 
-    /// The file that is started.
+    /// Returns the path of the binary that is executed.
     pub fn program(&self) -> &Path {
         &self.program
     }
@@ -27,12 +27,12 @@ impl Install {
         self.link.as_deref()
     }
 
-    /// What a rename replaces: the program, or the link.
+    /// Returns the path that a swap replaces: the link if there is one, and otherwise the binary.
     pub fn replaced(&self) -> &Path {
         self.link.as_ref().unwrap_or(&self.program)
     }
 
-    /// The program of a release that lies at `path`.
+    /// Returns the path of the binary in the release stored at `path`.
     pub fn program_of(&self, path: &Path) -> PathBuf {
         let inside = self.link.as_ref();
         match inside.and_then(|link| self.program.strip_prefix(link).ok()) {
@@ -41,13 +41,14 @@ impl Install {
         }
     }
 
-    /// Whole releases that lie here, each called by its program's digest.
+    /// Returns the directory that stores multi-file releases, each named by its binary's digest.
     pub fn releases(&self) -> Option<PathBuf> {
         let link = self.link.as_ref()?;
         Some(files::beside(link, ".", ".aegis-updates-releases"))
     }
 
-    /// Under which paths processes of the database may run: one that was started from another directory goes on there.
+    /// Returns every executable path that a database process can have. A process that was started
+    /// before the link was swapped keeps running from its old release directory.
     pub fn may_run_as(&self) -> Vec<PathBuf> {
         let resolved = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
         let kept = self.releases().and_then(|kept| fs::read_dir(kept).ok());

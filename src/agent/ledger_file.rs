@@ -1,4 +1,5 @@
-//! The ledger on disk: a JSON file and its mirror, whole after any crash. What it says is the machine's.
+//! Stores the ledger, the host's durable record of its progress, as a mirrored JSON file that
+//! survives any crash. The host state machine defines its contents.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -12,13 +13,14 @@ use super::supervisor;
 use crate::base::digest::Digest;
 use crate::base::ids::NodeName;
 
-/// The ledger's place, and that of the supervisor's list of binaries that it may start.
+/// Reads and writes the ledger, and keeps the built-in supervisor's allowlist of binaries in step
+/// with it.
 #[derive(Debug, Clone)]
 pub struct LedgerFile {
     file: Arc<Mutex<Mirrored>>,
     supervisor_dir: PathBuf,
-    /// The list as this daemon wrote it last. It seldom changes, and every write of it is synced while a
-    /// node is in hand. Empty: not written yet; what an earlier daemon wrote may not have been synced.
+    /// The allowlist as this daemon last wrote it, to avoid a sync at every step of an update. It
+    /// starts empty to force one write, because an earlier daemon's write may not have been synced.
     allowed: Arc<Mutex<Vec<Digest>>>,
 }
 
@@ -42,8 +44,10 @@ impl LedgerFile {
         }
     }
 
-    /// What this host wrote last; a new ledger where there is none. Damage to both is an error: to forget
-    /// a generation would be to act on an older one.
+    /// Loads the ledger, or returns a new one if there is no file.
+    ///
+    /// It is an error if both copies are damaged. Starting over would forget the newest generation
+    /// (the intent's fencing token), and the host could then act on an older intent.
     pub fn load(&self, node: &NodeName) -> Result<Ledger, Error> {
         let file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(ledger) = file.read::<Ledger>().map_err(Error::Io)? else {
@@ -59,12 +63,15 @@ impl LedgerFile {
         }
     }
 
-    /// Durable when it returns. The list of binaries comes first: a database must be startable by the
-    /// time the ledger says that it may have been stopped.
+    /// Saves the ledger durably.
+    ///
+    /// The allowlist is written first, so that the supervisor can start the database by the time
+    /// the ledger records that it may have been stopped.
     pub fn save(&self, ledger: &Ledger) -> Result<(), files::Error> {
         let startable = ledger.startable();
         let mut allowed = self.allowed.lock().unwrap_or_else(PoisonError::into_inner);
-        // Before anything was seen healthy whatever is installed may run.
+        // Until some binary has run healthily, there is no allowlist and any installed binary may
+        // run.
         if !startable.is_empty() && *allowed != startable {
             fail_point("ledger.allowed.before");
             supervisor::write_allowed(&self.supervisor_dir, &startable)?;

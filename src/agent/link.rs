@@ -1,4 +1,5 @@
-//! What the host's driver needs of the cluster. The control floor gives it; nothing here knows how.
+//! The agent's interface to the cluster. The control layer implements it, so the agent does not
+//! depend on how members communicate.
 
 use std::time::Duration;
 
@@ -18,38 +19,43 @@ use crate::machine::refusal::Refusal;
 use crate::plans::spec::Release;
 use crate::releases::repository::Repository;
 
+/// Reads this member's replica of the cluster state, and sends requests to other members.
 pub trait Link: Send + Sync + 'static {
-    /// What the log says of this host's node; `None` while it does not know the node.
+    /// Returns this node's part of the applied state, or `None` if the node is not in it yet.
     fn applied(&self) -> Option<Applied>;
 
-    /// Wakes whenever that may have changed.
+    /// Returns a receiver that wakes whenever the result of `applied` may have changed.
     fn changes(&self) -> watch::Receiver<u64>;
 
-    /// The newest term whose leader has begun to decide. A new one knows nothing of this host yet.
+    /// Returns the latest term whose leader has started making decisions. A new leader has no
+    /// health samples from this host.
     fn term(&self) -> u64;
 
     /// The databases of the other nodes.
     fn peers(&self) -> Vec<Peer>;
 
-    /// Origins from which the cluster lets artifacts come.
+    /// Returns the origins from which the cluster allows artifacts to be downloaded.
     fn origins(&self) -> Vec<String>;
 
-    /// The release repository that the cluster trusts, and the log's time.
+    /// Returns the release repository that the cluster trusts, and the replicated wall time in
+    /// milliseconds.
     fn repository(&self) -> (Option<Repository>, u64) {
         (None, 0)
     }
 
-    /// A release that the cluster will roll by itself later.
+    /// Returns a release that the cluster will roll automatically later.
     fn awaited(&self) -> Option<Release> {
         None
     }
 
-    /// Of whom this host takes a binary that all its plan's nodes get, or without a plan all nodes; `None`: it reads the origin. Not of those `left_out`.
+    /// Chooses the member from which to fetch a binary that all nodes of the plan need, or all
+    /// nodes of the cluster if there is no plan. Members in `excluded` are skipped. `None` means
+    /// that this host downloads from the origin.
     fn sender(&self, _left_out: &[NodeName]) -> Option<NodeName> {
         None
     }
 
-    /// What that member has of a binary from `offset` on, or why there is nothing.
+    /// Fetches part of a binary from another member, starting at `offset`.
     fn piece(
         &self,
         _of: &NodeName,
@@ -59,13 +65,16 @@ pub trait Link: Send + Sync + 'static {
         Box::pin(async { Err("fetching from other members is not available".to_owned()) })
     }
 
-    /// How long ago this host last knew that the group could commit.
+    /// Returns the time since this host last knew that the cluster had a quorum.
     fn contact_age(&self) -> Duration;
 
+    /// Proposes a report of this host's progress or result.
     fn observe(&self, observation: Observation) -> BoxFuture<'_, Result<(), WriteError<Refusal>>>;
 
-    /// Asked of the leader, who appends it only while its gates hold.
+    /// Requests a permit, a short lease to drain, restart or start the database. The leader appends
+    /// it to the log only if its safety checks pass.
     fn permit(&self, permit: Permit) -> BoxFuture<'_, Result<(), WriteError<Refusal>>>;
 
+    /// Sends a health sample to the leader. Samples are not written to the log.
     fn sample(&self, sample: Sample) -> BoxFuture<'_, ()>;
 }

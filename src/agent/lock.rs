@@ -1,5 +1,7 @@
-//! One executor per host. The lock is the kernel's (flock), shared with the children that act, so that
-//! nothing new starts before an older action has ended. What the executor does is not known here.
+//! The file lock (`flock`) that allows only one executor per host.
+//!
+//! Child processes that perform an action share the lock. A restarted daemon therefore cannot begin
+//! an action while one from its predecessor is still running (I7).
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io;
@@ -32,7 +34,8 @@ pub enum Error {
     Held { path: PathBuf },
 }
 
-/// A child that acts, as written beside the lock: enough to find its group after the daemon's death.
+/// The child that shares the lock. It is recorded beside the lock file, so that the next daemon can
+/// kill its process group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 struct Acting {
     leader: u32,
@@ -40,6 +43,7 @@ struct Acting {
 }
 
 impl ExecutorLock {
+    /// Acquires the lock without waiting.
     pub fn take(path: &Path) -> Result<Self, Error> {
         let file = OpenOptions::new()
             .read(true)
@@ -61,7 +65,8 @@ impl ExecutorLock {
         }
     }
 
-    /// Waits for an older action to end by itself; then ends its process group, and waits as long again.
+    /// Waits up to `timeout` for the lock. If it is still held, kills the recorded child's process
+    /// group and waits as long again.
     pub async fn take_or_end(path: &Path, patience: Duration) -> Result<Self, Error> {
         match Self::take_within(path, patience).await {
             Err(Error::Held { .. }) => {
@@ -79,7 +84,7 @@ impl ExecutorLock {
         let end = tokio::time::Instant::now() + patience;
         loop {
             match Self::take(path) {
-                // The kernel tells nobody when such a lock is let go without blocking a thread for it.
+                // Poll, because waiting on a `flock` would block a thread.
                 Err(Error::Held { .. }) if tokio::time::Instant::now() < end => {
                     tokio::time::sleep(LAP).await;
                 }
@@ -88,12 +93,14 @@ impl ExecutorLock {
         }
     }
 
-    /// The lock as a child's standard input (it reads as empty): held until the last of both is gone.
+    /// Returns the lock file for use as a child's standard input, which reads as empty. The lock is
+    /// then held until both processes have closed it.
     pub fn for_child(&self) -> io::Result<Stdio> {
         self.file.try_clone().map(Stdio::from)
     }
 
-    /// Written before a child of this group may do harm; `None` when it has ended.
+    /// Records the process group of a child that shares the lock. Call it as soon as the child is
+    /// spawned, and with `None` once it has exited.
     pub async fn note_acting(&self, leader: Option<u32>) -> Result<(), files::Error> {
         let note = note_path(&self.path);
         files::off_runtime(move || note_at(&note, leader)).await
@@ -123,7 +130,8 @@ fn note_path(lock: &Path) -> PathBuf {
     files::beside(lock, "", ".acting")
 }
 
-/// Ends the group that a dead executor noted, if its leader is still the process that was noted.
+/// Kills the process group that a previous executor recorded, unless its leader has exited or the
+/// PID was reused.
 fn end_acting(lock: &Path) -> Result<(), files::Error> {
     let note = note_path(lock);
     let Some(acting) = json_file::read::<Acting>(&note)? else {
@@ -193,7 +201,7 @@ mod tests {
         end_acting(&path).unwrap();
         assert!(
             child.try_wait().unwrap().is_none(),
-            "the stranger still runs"
+            "an unrelated process must not be killed"
         );
         child.kill().await.unwrap();
     }

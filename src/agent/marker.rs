@@ -1,5 +1,5 @@
-//! The marker beside the install path that names the cluster owning it, so that two clusters' daemons
-//! never put binaries in the same place. Knows no membership: ids are text here.
+//! The ownership marker: a file beside the install path that names the cluster which manages the
+//! database. It keeps the daemons of two clusters from installing binaries at the same path.
 
 use std::fs;
 use std::io;
@@ -36,7 +36,7 @@ pub enum Error {
     Foreign {
         marker: PathBuf,
         owner: String,
-        /// The cluster of the data directory with which the daemon was started.
+        /// The cluster that the daemon's data directory belongs to.
         asked: String,
     },
     #[error(
@@ -46,10 +46,10 @@ pub enum Error {
     Damaged { marker: PathBuf },
 }
 
-/// Marks the install path as this cluster's. Blocking; safe against another daemon doing the same.
+/// Marks the install path as owned by `cluster`. Safe against a concurrent claim. Blocking.
 ///
 /// The marker gets no format number, because daemons of cluster version 1 reject unknown fields.
-/// [`add_format`] adds it later.
+/// `add_format` adds it later.
 pub fn claim(install_path: &Path, cluster: &str) -> Result<Claim, Error> {
     let marker = path(install_path);
     let words = Marker {
@@ -57,10 +57,10 @@ pub fn claim(install_path: &Path, cluster: &str) -> Result<Claim, Error> {
     };
     let bytes = serde_json::to_vec(&words)
         .map_err(|error| Error::Io(at("encode", &marker)(io::Error::other(error))))?;
-    // A name of its own for each daemon: two that claim at once must not write one file.
+    // The name includes the PID, so that two daemons never write the same temporary file.
     let aside = files::beside(&marker, "", &format!(".{}", std::process::id()));
     files::write_durably(&aside, &bytes, 0o644).map_err(Error::Io)?;
-    // A link, unlike a rename, fails when the name is taken: the first daemon wins.
+    // Unlike a rename, a hard link fails if the target exists, so the first daemon wins.
     fail_point("marker.before");
     let linked = fs::hard_link(&aside, &marker);
     fail_point("marker.linked");
@@ -97,7 +97,7 @@ pub fn add_format(install_path: &Path) -> Result<(), files::Error> {
     files::write_durably(&path, &bytes, 0o644)
 }
 
-/// Takes this cluster's mark away; another's stays. Blocking.
+/// Removes the marker if it names `cluster`. Blocking.
 pub fn release(install_path: &Path, cluster: &str) -> Result<(), Error> {
     match owner(install_path)? {
         Some(owner) if owner == cluster => {
@@ -107,7 +107,7 @@ pub fn release(install_path: &Path, cluster: &str) -> Result<(), Error> {
     }
 }
 
-/// The cluster that owns the install path; `None`: nobody has claimed it.
+/// Returns the cluster that owns the install path, or `None` if it is unclaimed.
 pub fn owner(install_path: &Path) -> Result<Option<String>, Error> {
     let marker = path(install_path);
     let Some(bytes) = files::read_if_present(&marker).map_err(Error::Io)? else {

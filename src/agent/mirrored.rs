@@ -1,5 +1,8 @@
-//! A JSON object that is written often, and whole after any crash: two files with a checksum, overwritten in place one
-//! after the other. That needs no room and changes no directory, and either file stands in for the other.
+//! Crash-safe storage for a JSON object that is written often.
+//!
+//! The object is stored in two checksummed files, which are overwritten in place one after the
+//! other, so at least one is intact after a crash. Unlike an atomic rename, this normally needs no
+//! free space and no directory sync.
 
 use std::fs::OpenOptions;
 use std::io::{self, Write as _};
@@ -14,16 +17,18 @@ use super::json_file;
 use crate::base::digest::Digest;
 use crate::base::format::Versioned;
 
-/// The object's first field: the digest of all that follows it, without the spaces that fill the file.
+/// The start of the first field, which holds the SHA-256 of everything after it except the trailing
+/// padding.
 const SUM: &str = r#"{"sha256":""#;
 const SUM_END: &str = r#"","#;
-/// A file grows by so many bytes.
+/// Files are padded with spaces to a multiple of this size, so that their length rarely changes.
 const STEP: usize = 8_192;
 
 #[derive(Debug)]
 pub struct Mirrored {
     paths: [PathBuf; 2],
-    /// The length of both while they are known to be whole and synced, else 0. Only then may one of them be torn.
+    /// The length of both files while they are known to be intact and synced, and 0 otherwise. Only
+    /// then is it safe to overwrite one in place.
     length: usize,
 }
 
@@ -41,7 +46,8 @@ impl Mirrored {
         first
     }
 
-    /// `None` without the first file: whoever removes it means both.
+    /// Reads the primary file, or the mirror if the primary is damaged. Returns `None` if the
+    /// primary is missing, because removing it is taken to mean removing both.
     pub fn read<T: DeserializeOwned>(&self) -> Result<Option<T>, Error> {
         let [first, mirror] = &self.paths;
         read(first).or_else(|damage| {
@@ -54,7 +60,8 @@ impl Mirrored {
         })
     }
 
-    /// Blocking; durable when it returns. The value has one field at least.
+    /// Writes both files durably. `value` must serialize to an object with at least one field.
+    /// Blocking.
     pub fn write(&mut self, value: &impl Serialize) -> Result<(), Error> {
         let text = serde_json::to_string(&Versioned::new(value))
             .map_err(|error| at("encode", self.path())(error.into()))?;

@@ -1,5 +1,5 @@
-//! How this host's HTTP clients are built: one crypto provider, no proxy by themselves, and whom they trust.
-//! Whom they call, and what they follow, is their owners' choice.
+//! Builds the daemon's outgoing HTTP clients, with a common crypto provider, no implicit proxy and
+//! a choice of trusted certificates. Callers set their own timeouts and redirect policy.
 
 use std::sync::Arc;
 
@@ -12,39 +12,42 @@ use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
 };
 
-/// Whose certificates are trusted for https.
+/// Which server certificates a client trusts.
 #[derive(Debug, Clone)]
 pub enum Trust {
-    /// The system's authorities. Building fails on a host that has none.
+    /// The system's certificate authorities. Building the client fails on a host that has none.
     System,
     Named(Named),
-    /// No https server.
+    /// No certificates, so the client can only use plain HTTP.
     Nobody,
 }
 
-/// The certificates of one file.
+/// Trusted certificates loaded from a PEM file.
 #[derive(Debug, Clone)]
 pub struct Named(Arc<Pinned>);
 
-/// A server is who it says when its certificate is one of these, or was signed by one. Most certificates of databases are
-/// made by one `openssl req -x509`, which is its own authority: no chain leads to it, and whoever named it in a
-/// configuration meant exactly it.
+/// Accepts a server certificate that is either one of the configured certificates or signed by one.
+///
+/// The exact match is needed because database certificates are often self-signed with `openssl req
+/// -x509`. Chain validation rejects those, although the operator configured precisely that
+/// certificate.
 #[derive(Debug)]
 struct Pinned {
     certificates: Vec<CertificateDer<'static>>,
     chains: Option<Arc<WebPkiServerVerifier>>,
-    /// Instead of the name in the address.
+    /// The name to verify instead of the host in the URL.
     name: Option<ServerName<'static>>,
     provider: Arc<CryptoProvider>,
 }
 
 impl Named {
-    /// As much as the system's authorities.
+    /// Trusts the certificates in `pem` in addition to the system's authorities.
     pub fn beside_system(pem: &[u8]) -> Result<Self, String> {
         Self::among(rustls_native_certs::load_native_certs().certs, pem, None)
     }
 
-    /// `name`: what the server's certificate is made out to, where it is not the name or number that is called.
+    /// Trusts only the certificates in `pem`. `name` is the name in the server's certificate, if it
+    /// differs from the host in the URL.
     pub fn read(pem: &[u8], name: Option<&str>) -> Result<Self, String> {
         Self::among(Vec::new(), pem, name)
     }
@@ -69,7 +72,7 @@ impl Named {
         let name = name.transpose().map_err(|error| error.to_string())?;
         Ok(Self(Arc::new(Pinned {
             certificates,
-            // A file of server certificates alone signs nothing.
+            // Without a usable root certificate, only exact matches are accepted.
             chains: chains.build().ok(),
             name,
             provider,
@@ -133,9 +136,10 @@ impl ServerCertVerifier for Pinned {
     }
 }
 
-/// Nothing is read from the environment: a proxy meant for people must not see a database's answers.
+/// Returns a client builder that ignores proxy variables in the environment, because a
+/// general-purpose proxy must not see the database's responses.
 pub fn builder(trust: Trust) -> reqwest::ClientBuilder {
-    // Fails when a provider is installed already, which is what is wanted.
+    // This fails only if a provider is already installed, which is fine.
     let _ = aws_lc_rs::default_provider().install_default();
     let builder = reqwest::Client::builder().no_proxy();
     match trust {
@@ -143,14 +147,14 @@ pub fn builder(trust: Trust) -> reqwest::ClientBuilder {
         Trust::Nobody => builder.tls_certs_only([]),
         Trust::Named(named) => match named.configuration() {
             Ok(configuration) => builder.tls_backend_preconfigured(configuration),
-            // The provider speaks the default versions of TLS.
+            // Not expected, because the provider supports the default TLS versions.
             Err(_) => builder.tls_certs_only([]),
         },
     }
 }
 
-/// What kept a request from being answered, in the words of the innermost cause: reqwest's own text stops at "error
-/// sending request".
+/// Returns the message of the innermost cause. reqwest's own message says only "error sending
+/// request".
 pub fn cause(error: &reqwest::Error) -> String {
     let mut at: &dyn std::error::Error = error;
     while let Some(cause) = at.source() {

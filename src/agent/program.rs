@@ -1,5 +1,6 @@
-//! Programs of this host that its own file names: whoever gets messages, checks, hooks. What follows from how one ends is
-//! its caller's to say.
+//! Runs the programs named in the host's configuration file: hooks, checks and notification
+//! commands. Each runs in its own session with a timeout, and the caller decides what a failure
+//! means.
 
 use std::fs::File;
 use std::io::{Read as _, Seek as _, SeekFrom};
@@ -13,17 +14,17 @@ use tokio::time::timeout;
 use super::lock::ExecutorLock;
 use super::session::{ResourceLimits, end_group, own_session, spawn};
 
-/// Of its last line, for people.
+/// How many characters of the last output line an error includes.
 const SAID_MAX: usize = 200;
-/// Its last line is in there, in bytes.
+/// How many bytes from the end of the output are searched for the last line.
 const TAIL: u64 = 4 << 10;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// It gave no answer.
+    /// The program produced no exit status, because it could not be started or timed out.
     #[error("{program} {why}")]
     NotRun { program: String, why: String },
-    /// It ran to its end, and did not end with 0.
+    /// The program exited unsuccessfully.
     #[error("{program} failed ({status}){said}")]
     Refused {
         program: String,
@@ -32,13 +33,14 @@ pub enum Error {
     },
 }
 
-/// Runs a program with its arguments until it ends with 0, `input` on its standard input. `NODE` tells it of which node
-/// it is about.
+/// Runs a command with `input` on its standard input and `node` in the variable `NODE`. Succeeds if
+/// it exits with 0.
 pub async fn run(words: &[String], node: &str, input: &str, within: Duration) -> Result<(), Error> {
     run_with(words, &[("NODE", node)], input, None, within).await
 }
 
-/// One that must not run twice at once: a daemon that is started after the death of this one ends it first.
+/// Runs a command that shares the executor lock, so that two instances never overlap. If this
+/// daemon dies, the next one kills the command before it acts.
 pub async fn run_holding(
     lock: &ExecutorLock,
     words: &[String],
@@ -46,7 +48,7 @@ pub async fn run_holding(
     within: Duration,
 ) -> Result<(), Error> {
     let ran = run_with(words, variables, "", Some(lock), within).await;
-    // The note of a program that has ended holds nobody up.
+    // A stale record of a process that has exited is harmless.
     let _ = lock.note_acting(None).await;
     ran
 }
@@ -65,7 +67,8 @@ async fn run_with(
         program: program.clone(),
         why,
     };
-    // What it says goes to a file: something that it left running would hold a pipe open. On a full disk nobody reads it.
+    // Output goes to a file, because a background process that the program leaves behind would hold
+    // a pipe open. If no file can be created, as on a full disk, the output is discarded.
     let nowhere = |_| File::options().read(true).write(true).open("/dev/null");
     let said = tempfile::tempfile().or_else(nowhere);
     let said = said.and_then(|said| Ok((said.try_clone()?, said.try_clone()?, said)));
@@ -92,7 +95,7 @@ async fn run_with(
     }
     let ended = async {
         if let Some(mut pipe) = child.stdin.take() {
-            // One that does not read it may have done its work all the same.
+            // A program may succeed without reading its input.
             let _ = pipe.write_all(input.as_bytes()).await;
         }
         child.wait().await
@@ -100,7 +103,7 @@ async fn run_with(
     let status = match timeout(within, ended).await {
         Ok(status) => status.map_err(|error| failed(error.to_string()))?,
         Err(_) => {
-            // What it started must not go on either.
+            // Kill its descendants as well.
             let _ = leader.map(end_group);
             return Err(failed(format!("timed out after {within:?}")));
         }
@@ -147,7 +150,7 @@ mod tests {
         assert_eq!(
             ran("sleep 60 &", long).await,
             Ok(()),
-            "what it left runs on"
+            "a background process must not delay the result"
         );
         let late = ran("sleep 60 | cat", Duration::from_millis(200)).await;
         assert!(matches!(late, Err(Error::NotRun { .. })), "{late:?}");

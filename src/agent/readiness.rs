@@ -1,5 +1,5 @@
-//! Whether balancers may send clients to this host's database, and HAProxy's agent check of it. Who switches
-//! it, and when, is not known here.
+//! The node's readiness, which tells load balancers whether to send clients to its database, and
+//! the HAProxy agent-check server that exposes it. The driver sets the value.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,9 +11,10 @@ use tokio::sync::{Semaphore, watch};
 use super::boot;
 use crate::base::duration::{Millis, told};
 
-/// They ask every few seconds, and may be restarted themselves.
+/// How long a load balancer may go without polling. They poll every few seconds, but may be
+/// restarted.
 const ASKED_WITHIN: Millis = Millis::seconds(60);
-/// Balancers ask one short question each; more at once is not a balancer.
+/// Limits concurrent connections. Each poll is brief, so load balancers never need more.
 const ANSWERS_AT_ONCE: usize = 64;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -22,23 +23,25 @@ pub enum State {
     Drained,
 }
 
-/// The state with the reason for it, which status shows and the probe ports do not.
+/// The readiness state and its reason. The reason appears in the node's status, but not on the
+/// probe ports.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Readiness {
     pub state: State,
     pub reason: String,
 }
 
-/// One switch, shared by all who ask.
+/// A shared handle to the node's readiness.
 #[derive(Debug, Clone)]
 pub struct Switch {
     now: Arc<watch::Sender<Readiness>>,
-    /// When a balancer asked last, on the boot-time clock; 0: none has.
+    /// The time of the last agent check on the boot-time clock, or 0 if there has been none.
     asked_ms: Arc<AtomicU64>,
 }
 
 impl Switch {
-    /// A daemon that restarts begins with what its ledger says, so that its death changes nothing.
+    /// A restarted daemon passes the state from its ledger, so that the restart does not affect
+    /// traffic.
     pub fn new(state: State, reason: &str) -> Self {
         let (now, _) = watch::channel(Readiness {
             state,
@@ -50,7 +53,8 @@ impl Switch {
         }
     }
 
-    /// A balancer that asked before and does not any more sends clients to a database that is being restarted.
+    /// Returns a warning if a load balancer used to poll the agent-check port and has stopped. It
+    /// would miss a drain and send clients to a database that is restarting.
     pub fn forgotten(&self) -> Option<String> {
         let asked_ms = self.asked_ms.load(Ordering::Relaxed);
         let ago_ms = boot::now_ms().saturating_sub(asked_ms);
@@ -74,8 +78,10 @@ impl Switch {
         self.now.borrow().clone()
     }
 
-    /// HAProxy's agent check (its management manual): one line, then the connection closes. A weight and no state:
-    /// `ready` and `drain` would overrule what a person set by hand.
+    /// Returns the one-line response of HAProxy's agent-check protocol.
+    ///
+    /// It sets the server's weight, because `ready` and `drain` would override a state that an
+    /// operator set manually in HAProxy.
     pub fn agent_check_answer(&self) -> &'static str {
         match self.now.borrow().state {
             State::Ready => "up 100%\n",
@@ -84,7 +90,7 @@ impl Switch {
     }
 }
 
-/// Answers agent checks until it is dropped.
+/// Serves agent checks until the future is dropped.
 pub async fn serve_agent_check(listener: TcpListener, switch: Switch) {
     let places = Arc::new(Semaphore::new(ANSWERS_AT_ONCE));
     loop {
@@ -102,7 +108,8 @@ pub async fn serve_agent_check(listener: TcpListener, switch: Switch) {
             }
             Err(error) => {
                 tracing::warn!(%error, "failed to accept a connection on the agent-check port");
-                // Out of descriptors, most likely: asking again at once would only burn a core.
+                // The process is probably out of file descriptors, so an immediate retry would
+                // spin.
                 tokio::time::sleep(std::time::Duration::from_millis(100)).await;
             }
         }
@@ -115,7 +122,7 @@ async fn say(mut stream: TcpStream, answer: &'static str) {
         stream.write_all(answer.as_bytes()).await?;
         stream.shutdown().await
     };
-    // A balancer that hangs up before the answer asks again soon.
+    // A load balancer that disconnects early will poll again soon.
     let _ = tokio::time::timeout(PATIENCE, told).await;
 }
 
@@ -131,7 +138,7 @@ mod tests {
         text
     }
 
-    /// `maintenance_by_hand`: no word of it overrules a person's.
+    /// The response must not override a maintenance state that an operator set in HAProxy.
     #[tokio::test]
     async fn maintenance_by_hand_the_answer_follows_the_switch_and_keeps_the_reason_to_itself() {
         let switch = Switch::new(State::Ready, "healthy");

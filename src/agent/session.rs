@@ -1,5 +1,7 @@
-//! Starting a program in a session of its own, as a user and with limits, and ending a process group.
-//! The only `unsafe` of the host's part: code between fork and exec.
+//! Spawns a program in its own session, with a given user and resource limits, and kills process
+//! groups.
+//!
+//! The code that runs between fork and exec is the only `unsafe` code in this crate.
 
 use std::io;
 use std::time::Duration;
@@ -9,23 +11,23 @@ use rustix::thread::{set_thread_gid, set_thread_groups, set_thread_uid};
 use serde::{Deserialize, Serialize};
 use tokio::process::{Child, Command};
 
-/// As whom a program runs.
+/// The user and groups that a process runs as.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Owner {
     pub user: u32,
     pub group: u32,
-    /// All of them, as `id` shows them.
+    /// All of the user's groups, as listed by `id`.
     pub groups: Vec<u32>,
 }
 
-/// Bounds of the kernel for a process; `None` leaves what the parent has.
+/// Resource limits (rlimits) for a process. `None` inherits the parent's limit.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ResourceLimits {
     pub cpu_s: Option<u64>,
     pub address_space_bytes: Option<u64>,
-    /// Absent: as many as the parent could have.
+    /// `None` raises the soft limit to the parent's hard limit.
     pub open_files: Option<u64>,
     pub file_size_bytes: Option<u64>,
     pub processes: Option<u64>,
@@ -53,8 +55,10 @@ impl ResourceLimits {
     }
 }
 
-/// Lets the program start as leader of a new session, hence of a new process group, without a
-/// terminal, so that no signal meant for its parent reaches it. `owner` absent: as the parent's user.
+/// Makes `command` start as the leader of a new session, with the given limits and user.
+///
+/// The process gets its own process group and no terminal, so signals meant for its parent do not
+/// reach it. Without `owner`, it runs as the parent's user.
 #[allow(unsafe_code)] // The standard library has no other way to act between fork and exec.
 pub fn own_session(command: &mut Command, limits: ResourceLimits, owner: Option<&Owner>) {
     let limits = limits.pairs();
@@ -84,8 +88,11 @@ pub fn own_session(command: &mut Command, limits: ResourceLimits, owner: Option<
     }
 }
 
-/// The soft limit of open files is small for the sake of programs that count to it; a server wants all it may have,
-/// and as many as that where it asks for more.
+/// Sets the soft and hard limit of a resource.
+///
+/// Open files are a special case. The default soft limit is low for the sake of programs that
+/// iterate over all descriptors, but a server needs as many as it can get. If no limit is given, or
+/// the given one cannot be set, the hard limit is used.
 fn bound(resource: Resource, limit: Option<u64>) -> Result<(), rustix::io::Errno> {
     let both = |limit| Rlimit {
         current: limit,
@@ -104,8 +111,10 @@ fn bound(resource: Resource, limit: Option<u64>) -> Result<(), rustix::io::Errno
     }
 }
 
-/// Starts a program whose file may have been closed for writing only just now: another thread that
-/// forked meanwhile holds it open for the moment until its own exec, and exec answers "text file busy".
+/// Spawns a command, and retries on "text file busy" (`ETXTBSY`).
+///
+/// The error can occur just after a binary was written. If another thread forked during the write,
+/// its child holds the file open until it calls `exec`.
 pub async fn spawn(command: &mut Command) -> io::Result<Child> {
     const TRIES: u32 = 40;
     const PAUSE: Duration = Duration::from_millis(25);
@@ -120,10 +129,10 @@ pub async fn spawn(command: &mut Command) -> io::Result<Child> {
     command.spawn()
 }
 
-/// Kills every process of the group that `leader` leads or led. None left is success.
+/// Kills every process in the group whose ID is `leader`. Succeeds if the group no longer exists.
 pub fn end_group(leader: u32) -> io::Result<()> {
     match i32::try_from(leader).ok().and_then(Pid::from_raw) {
-        // Pid 1 would mean the whole machine to `kill`, and no program of ours can be it.
+        // Killing group 1 is `kill(-1)`, which would signal every process on the machine.
         Some(pid) if !pid.is_init() => match rustix::process::kill_process_group(pid, Signal::KILL)
         {
             Ok(()) | Err(rustix::io::Errno::SRCH) => Ok(()),
@@ -157,7 +166,7 @@ mod tests {
         let text = String::from_utf8(output.stdout).unwrap();
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(lines[0], "33");
-        assert_eq!(lines[1], lines[2], "its session is its own pid");
+        assert_eq!(lines[1], lines[2], "the process must lead its own session");
     }
 
     #[tokio::test]
@@ -176,7 +185,7 @@ mod tests {
             .unwrap();
         end_group(leader).unwrap();
         child.wait().await.unwrap();
-        // The pipe reaches its end only when the grandchild, which holds it too, is gone.
+        // The grandchild also holds the pipe, so end of file shows that it has exited.
         let mut rest = String::new();
         let read = tokio::io::AsyncReadExt::read_to_string(&mut stdout, &mut rest);
         tokio::time::timeout(Duration::from_secs(10), read)

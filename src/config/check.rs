@@ -1,4 +1,4 @@
-//! What a well-formed configuration may not say. Every problem is found, not the first only.
+//! Validates a parsed configuration. It reports every problem, not only the first.
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -8,18 +8,21 @@ use super::database::{Adapter, Database, Manager};
 use crate::base::duration::Millis;
 use crate::plans::origins::Origins;
 
-/// The grace must outlast what is no loss of quorum but an election: three times its worst.
+/// The quorum loss grace period must cover this many worst-case elections, so that an ordinary
+/// leader change is not mistaken for a loss of quorum.
 const GRACE_IN_WORST_ELECTIONS: u64 = 3;
-/// A follower's lease and a random timeout, each at most the longest timeout; the votes take far less.
+/// A worst-case election takes a follower's lease plus a random timeout, each at most
+/// `election_max`. The voting itself takes far less.
 const WORST_ELECTION_IN_TIMEOUTS: u64 = 2;
 
-/// A key, and why its value is refused.
+/// A key, and why its value is invalid.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
     pub key: &'static str,
     pub why: String,
 }
 
+/// Returns all problems in the configuration. It is valid if there are none.
 pub fn check(config: &Config) -> Vec<Problem> {
     let mut problems = Vec::new();
     listeners(config, &mut problems);
@@ -164,7 +167,8 @@ fn database(config: &Config, problems: &mut Vec<Problem>) {
             "is required with manager = \"command\": set `start = [\"…\"]` and `status = [\"…\"]`";
         problems.push(Problem::new("database.commands", why));
     }
-    // Where all listen on loopback all are on this machine.
+    // A loopback database address is fine if the members also use loopback, because they are then
+    // all on this machine.
     if host_is_local(database.told_address()) && !host_is_local(&config.listen.members_address()) {
         problems.push(Problem::new(
             "database.address_advertised",
@@ -204,7 +208,8 @@ fn is_http(address: &str) -> bool {
     url::Url::parse(address).is_ok_and(|url| matches!(url.scheme(), "http" | "https"))
 }
 
-/// Whether `host:port`, with or without a scheme, leads nowhere but to who asks.
+/// Whether the host in `host:port` or a URL is a loopback or wildcard address, which other machines
+/// cannot use.
 pub fn host_is_local(address: &str) -> bool {
     let rest = address.split_once("://").map_or(address, |(_, rest)| rest);
     let rest = rest.split('/').next().unwrap_or(rest);

@@ -1,4 +1,4 @@
-//! `config check`, `config example` and `config show`.
+//! Implements `config check`, `config example` and `config show`.
 
 use std::path::Path;
 
@@ -10,7 +10,8 @@ use super::load::load;
 use crate::cli::say::{self, note};
 use crate::cli::{ConfigVerb, Exit};
 
-/// `beyond`: what is wrong with the files and users that a sound configuration names.
+/// Runs a `config` subcommand. `check_host` reports problems with the files and users that a valid
+/// configuration refers to.
 pub fn run(verb: &ConfigVerb, beyond: fn(&Config) -> Vec<String>) -> Exit {
     match verb {
         ConfigVerb::Example => {
@@ -57,7 +58,8 @@ fn judged(path: &Path, show: bool, beyond: fn(&Config) -> Vec<String>) -> Exit {
     Exit::Reached
 }
 
-/// Not wrong on one machine, and the most common mistake on several.
+/// Prints notes about loopback addresses. They are valid on a single machine, but are the most
+/// common mistake in a cluster of several.
 pub fn note_loopback(config: &Config) {
     if let Some(address) = inferred_database_address(config)
         && address == config.database.told_address()

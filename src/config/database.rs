@@ -1,4 +1,5 @@
-//! How the database on this host is reached, started and kept. Only the host's own file says it, never the API.
+//! The `[database]` table: how the daemon reaches, starts and manages the local database. These
+//! settings come only from the host's configuration file and cannot be changed through the API.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,61 +16,65 @@ use crate::base::duration::Millis;
 
 const HIDDEN: &str = "(hidden)";
 
-/// Its environment holds secrets, so it is not printed.
+/// The settings of the local database. `Debug` omits most fields, because the environment can hold
+/// secrets.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Database {
     #[serde(default)]
     pub adapter: Adapter,
-    /// `http://host:port` by which this daemon reaches the database.
+    /// The URL at which this daemon reaches the database, as `http://host:port`.
     pub address: String,
-    /// What other hosts are told instead, where the two differ.
+    /// The URL that other hosts use, if it differs from `address`.
     pub address_advertised: Option<String>,
-    /// Who starts the database, and starts it again after a crash. Absent: whoever does it now, and our own supervisor
-    /// where nobody does.
+    /// The process manager that starts the database and restarts it after a crash. Defaults to the
+    /// one that currently runs it, or to the built-in supervisor if there is none.
     pub manager: Option<Manager>,
-    /// The name under which that manager knows it: a unit of systemd, a process of PM2.
+    /// The name of the systemd unit or PM2 process.
     pub unit: Option<String>,
-    /// PM2's own directory; absent: that of the PM2 that runs the database, or `~/.pm2` of its user.
+    /// The `PM2_HOME` directory. Defaults to that of the PM2 daemon that runs the database, or to
+    /// `~/.pm2` of the database's user.
     pub pm2_home: Option<PathBuf>,
-    /// For `manager = "command"`.
+    /// Required with `manager = "command"`.
     pub commands: Option<Commands>,
-    /// What the database was started with as `--node-id`; absent: the node's name.
+    /// The database's `--node-id`. Defaults to the node's name.
     pub node_id: Option<String>,
-    /// The program, which is swapped.
+    /// The path of the database's binary, which an update replaces.
     pub install_path: PathBuf,
-    /// Where a release has more files than the program: the symbolic link to their directory, above `install_path`. It is
-    /// swapped then, and releases are archives.
+    /// For multi-file releases, the symbolic link to the release directory. It must be a parent of
+    /// `install_path`. Releases are then archives, and an update replaces this link.
     pub release_link: Option<PathBuf>,
-    /// Without the program itself.
+    /// The database's arguments, without the program name.
     #[serde(default)]
     pub arguments: Vec<String>,
-    /// The whole environment of the database.
+    /// The database's environment. Nothing is inherited from the daemon.
     #[serde(default)]
     pub environment: BTreeMap<String, String>,
-    /// A file of `NAME=value` lines for secrets that belong into the environment.
+    /// A file of `NAME=value` lines that adds secrets to the environment.
     pub environment_file: Option<PathBuf>,
-    /// Its working directory; absent: that in which the install path lies, or `release_link`.
+    /// The database's working directory. Defaults to the directory that contains `release_link` if
+    /// that is set, and `install_path` otherwise.
     pub working_dir: Option<PathBuf>,
-    /// Where it keeps its data; absent: as `arguments` say.
+    /// The database's data directory. Defaults to the `--data-dir` or `-d` value in `arguments`.
     pub data_dir: Option<PathBuf>,
-    /// Started as this user with all its groups; absent: the daemon's own.
+    /// The user to run the database as, with all of that user's groups. Defaults to the daemon's
+    /// user.
     pub user: Option<String>,
-    /// How many files and connections it may have open; absent: as many as the daemon could.
+    /// The limit on open files and connections. Defaults to the daemon's hard limit.
     pub open_files: Option<u64>,
     #[serde(default = "default_log")]
     pub log: PathBuf,
-    /// Two lines, user and password, for the database's own API.
+    /// A file with the user name and password for the database's API, on two lines.
     pub credentials_file: Option<PathBuf>,
-    /// The certificate to trust where the database serves https: its own, or that of who signed it.
+    /// The certificate to trust if the database serves HTTPS: either its own or its CA's.
     pub ca_file: Option<PathBuf>,
-    /// To what its certificate is made out, where that is not the host in `address`.
+    /// The name in the database's certificate, if it differs from the host in `address`.
     pub tls_name: Option<String>,
     #[serde(default = "default_timeout")]
     pub timeout: Millis,
     #[serde(default)]
     pub rejoin_evidence: RejoinEvidence,
-    /// The URLs of the adapter `http`.
+    /// The endpoints for `adapter = "http"`.
     pub http: Option<Http>,
 }
 
@@ -84,50 +89,55 @@ pub enum Adapter {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Manager {
-    /// A small supervisor of this program, with the settings below.
+    /// The built-in supervisor, which starts the database with the settings in this table.
     Own,
     Systemd,
     Pm2,
     Command,
 }
 
-/// Programs with their arguments.
+/// The commands for `manager = "command"`, each a program followed by its arguments.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Commands {
     pub start: Vec<String>,
-    /// Ends with 0 while its manager keeps the database up, with 3 when a person stopped it.
+    /// Must exit with 0 while the manager keeps the database running, and with 3 if an operator
+    /// stopped it.
     pub status: Vec<String>,
 }
 
-/// Whose word proves that a node is back.
+/// Which databases must confirm that a restarted node has rejoined.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RejoinEvidence {
     #[default]
     Peers,
-    /// The weaker one, for databases whose peers may not ask each other.
+    /// Only the node's own database. This is weaker, and is meant for setups in which the peers
+    /// cannot be queried.
     #[serde(rename = "self")]
     Own,
 }
 
+/// The `[database.http]` table: the endpoints that the generic HTTP adapter calls.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Http {
     pub health: Endpoint,
-    /// Where the version stands in the health answer (RFC 6901).
+    /// A JSON Pointer (RFC 6901) to the version in the health response.
     #[serde(default = "default_pointer")]
     pub version_pointer: String,
     pub drain: Option<Endpoint>,
     pub undrain: Option<Endpoint>,
-    /// Absent: stopping is the flush.
+    /// If unset, the database is expected to flush when it stops.
     pub flush: Option<Endpoint>,
     pub safe_to_stop: Option<Endpoint>,
-    /// Has the database keep its clients' sessions for the process after it, for `--in-flight delegate`.
+    /// Asks the database to preserve client sessions for its next process. Used by `--in-flight
+    /// delegate`.
     pub delegate: Option<Endpoint>,
-    /// Has it make a backup, for `--snapshot`; it answers when that is complete.
+    /// Asks the database to make a backup, for `--snapshot`. It must respond only when the backup
+    /// is complete.
     pub backup: Option<Endpoint>,
-    /// Arguments with which a new binary shows that it runs on this host.
+    /// The arguments used to test that a new binary can run on this host.
     #[serde(default = "default_probe")]
     pub probe_arguments: Vec<String>,
     /// How to count each data model. Without it, data is not checked.
@@ -135,7 +145,8 @@ pub struct Http {
     pub inventory: BTreeMap<String, Counter>,
 }
 
-/// Its URL may hold a password, so it is not printed.
+/// An HTTP request and the status codes that mean success. `Debug` redacts the URL, which can
+/// contain a password.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Endpoint {
@@ -147,7 +158,7 @@ pub struct Endpoint {
 }
 
 impl Database {
-    /// `http://host:port` as other hosts are told.
+    /// Returns the URL that other hosts use to reach the database.
     pub fn told_address(&self) -> &str {
         self.address_advertised.as_deref().unwrap_or(&self.address)
     }
@@ -156,20 +167,21 @@ impl Database {
         Install::new(self.install_path.clone(), self.release_link.clone())
     }
 
-    /// Where the database keeps its data, as far as anybody said.
+    /// Returns the database's data directory, if `data_dir` or `arguments` specifies one.
     pub fn data(&self) -> Option<PathBuf> {
         let said = || argument(&self.arguments, &["--data-dir", "-d"]).map(PathBuf::from);
         let directory = self.data_dir.clone().or_else(said)?;
         Some(self.works_in().join(directory))
     }
 
-    /// Its working directory. What it writes there stays when a release is swapped.
+    /// Returns the database's working directory. The default is outside the release directory, so
+    /// files written there survive an update.
     pub fn works_in(&self) -> PathBuf {
         let beside = || files::parent(self.install().replaced()).to_owned();
         self.working_dir.clone().unwrap_or_else(beside)
     }
 
-    /// Names are kept, and values that may be secret are not.
+    /// Redacts environment values and the secrets in URLs. Variable names stay visible.
     pub fn hide_secrets(&mut self) {
         for value in self.environment.values_mut() {
             HIDDEN.clone_into(value);

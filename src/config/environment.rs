@@ -1,7 +1,10 @@
-//! Files of variables, read as systemd reads an `EnvironmentFile=` (systemd.exec(5)), so that a database gets the same
-//! values here and there. What systemd would silently leave out is an error: a password would be missing.
+//! Parses `database.environment_file` the way systemd parses an `EnvironmentFile=`
+//! (systemd.exec(5)), so that the database gets the same values under either manager.
+//!
+//! A line that systemd would silently ignore is an error here, because the database could otherwise
+//! start without its password.
 
-/// What is wrong, and in which line.
+/// A syntax error and its line number.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
     pub line: usize,
@@ -22,6 +25,7 @@ enum State {
     CommentEscaped,
 }
 
+/// Returns the variables in the order in which they appear.
 pub fn parse(text: &str) -> Result<Vec<(String, String)>, Problem> {
     if text.starts_with('\u{feff}') {
         return Err(Problem {
@@ -55,7 +59,7 @@ struct Reader {
     found: Vec<(String, String)>,
     name: String,
     value: String,
-    /// So much of the value stands whatever follows; blanks behind it are cut.
+    /// The length of `value` without its trailing unquoted whitespace, which is trimmed.
     kept: usize,
     line: usize,
 }
@@ -171,7 +175,7 @@ mod tests {
         found[0].1.clone()
     }
 
-    /// `environment_file`: each value as `systemd-run --property=EnvironmentFile=` gives it.
+    /// The expected values are those that `systemd-run --property=EnvironmentFile=` produces.
     #[test]
     fn environment_file_values_are_those_that_systemd_gives() {
         for (text, expected) in [

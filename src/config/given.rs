@@ -1,5 +1,7 @@
-//! What the file and the environment say together. A variable is text until a key asks for something else: `10` is a name
-//! where a name is wanted, and a number where a number is.
+//! A deserializer for the configuration file merged with overrides from environment variables.
+//!
+//! A variable has no type of its own, so it stays text until the target field asks for another
+//! type. For example, `10` is a string for `node.name` and a number for `cluster.max_voters`.
 
 use std::collections::BTreeMap;
 
@@ -8,6 +10,7 @@ use serde::de::{Deserializer, Error as _, IntoDeserializer, Visitor};
 use toml::Value;
 use toml::de::Error;
 
+/// A configuration value from the file or from a variable, or a table that can mix both.
 #[derive(Debug, Clone)]
 pub enum Given {
     File(Value),
@@ -28,7 +31,7 @@ impl From<Value> for Given {
 }
 
 impl Given {
-    /// A variable's text as the file would write it: `true`, `3`, `["--port", "1"]`.
+    /// Parses a variable's text as a TOML value, such as `true`, `3` or `["--port", "1"]`.
     fn read(text: &str) -> Result<Value, Error> {
         let mut table: toml::Table = toml::from_str(&format!("value = {text}"))
             .map_err(|_| Error::custom(format!("`{text}` is not a valid TOML value")))?;
@@ -78,7 +81,8 @@ impl<'de> Deserializer<'de> for Given {
         deserialize_map
     }
 
-    /// There is no absent value, only an absent key.
+    /// Always yields `Some`, because TOML has no null. An option is `None` only if its key is
+    /// missing.
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         visitor.visit_some(self)
     }

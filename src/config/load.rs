@@ -1,5 +1,5 @@
-//! Reads the file, lets environment variables override it, and turns a failure into a sentence that
-//! names the key. Judges no value.
+//! Reads the configuration file and applies overrides from environment variables. Errors name the
+//! offending key. The values are validated separately, in `check`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -14,11 +14,11 @@ use super::given::Given;
 
 /// `AEGIS_UPDATES_LISTEN__API` overrides `api` in `[listen]`.
 const PREFIX: &str = "AEGIS_UPDATES_";
-/// Between a table and its key. Variables without it are no keys of this file.
+/// Separates a table from its key. Variables without it are not configuration overrides.
 const NESTING: &str = "__";
-/// The table whose keys are names of the database's own, with their case.
+/// The table whose keys are the database's own variable names, so their case is preserved.
 const FREE_NAMES: [&str; 2] = ["database", "environment"];
-/// Below this likeness (Jaro-Winkler) a suggestion would be a guess.
+/// The lowest Jaro-Winkler similarity at which a known key is suggested for an unknown one.
 const LIKE_ENOUGH: f64 = 0.7;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,7 +42,8 @@ pub enum Error {
     },
 }
 
-/// Blocking. `variables` are the process's own, given so that tests can give others.
+/// Loads the file at `path`. `variables` is the process's environment, passed in so that tests can
+/// replace it. Blocking.
 pub fn load(
     path: &Path,
     variables: impl IntoIterator<Item = (String, String)>,
@@ -54,6 +55,7 @@ pub fn load(
     parse(&text, &path.display().to_string(), variables)
 }
 
+/// Parses `text` and applies the overrides in `variables`. `source` names the file in errors.
 pub fn parse(
     text: &str,
     source: &str,
@@ -65,7 +67,7 @@ pub fn parse(
         .collect();
     variables.sort();
     if variables.is_empty() {
-        // Straight from the text, since only so an error knows its line.
+        // Deserialize directly from the text, so that errors include a line number.
         let config = toml::from_str(text).map_err(|error| explained(source, &error))?;
         return Ok(fill_defaults(config));
     }
@@ -100,7 +102,8 @@ fn override_key(given: &mut Given, variable: &str, value: &str) -> Result<(), Er
     Ok(())
 }
 
-/// `DATABASE__ENVIRONMENT__MY__NAME` is the key `MY__NAME` of `[database.environment]`.
+/// Splits a variable name into a key path. For example, `DATABASE__ENVIRONMENT__MY__NAME` is the
+/// key `MY__NAME` in `[database.environment]`.
 fn keys(path: &str) -> Vec<String> {
     let mut keys = Vec::new();
     let mut rest = path;
@@ -118,7 +121,8 @@ fn keys(path: &str) -> Vec<String> {
     keys
 }
 
-/// serde says "unknown field `x`, expected one of `a`, `b`": the nearest of them is worth more than all.
+/// Converts a TOML error. For an unknown field, serde lists every valid key, and this suggests only
+/// the closest one.
 fn explained(source: &str, error: &toml::de::Error) -> Error {
     let message = error.message();
     let mut quoted = message.split('`').skip(1).step_by(2);

@@ -1,5 +1,11 @@
-//! The one TOML file of a daemon: its keys, their defaults, and what is refused. Reading it is in
-//! `load`, judging it in `check`. Nothing here starts anything.
+//! The daemon's TOML configuration file: its keys, defaults and validation.
+//!
+//! This module and `database` define the types. `load` parses the file and applies overrides from
+//! environment variables, and `check` validates the result. `command` implements `aegis-updates
+//! config`.
+//!
+//! `example.toml` documents every key and is the source of the configuration reference, so a new
+//! key must be added there too.
 
 pub mod check;
 pub mod command;
@@ -28,9 +34,10 @@ use crate::base::ids::NodeName;
 use crate::base::limits::{QUORUM_LOSS_GRACE, VOTERS_MAX};
 use crate::control::notifier::Notify;
 
-/// Where the file lies unless `--config` says otherwise.
+/// The path of the configuration file if `--config` is not given.
 pub const DEFAULT_PATH: &str = "/etc/aegis-updates/config.toml";
 
+/// The contents of the configuration file.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
@@ -46,10 +53,10 @@ pub struct Config {
     #[serde(default)]
     pub timeouts: Timeouts,
     pub database: Database,
-    /// How this host reaches the places releases come from.
+    /// How this host connects to the servers that releases are downloaded from.
     #[serde(default)]
     pub origins: Reach,
-    /// What must hold before a new release counts as good here.
+    /// Checks that must pass before a new release is accepted on this host.
     #[serde(default)]
     pub checks: Checks,
     #[serde(default)]
@@ -60,35 +67,42 @@ pub struct Config {
     pub log: Log,
 }
 
+/// The `[node]` table: this node's identity and local paths.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Node {
     pub name: NodeName,
     pub zone: Option<String>,
-    /// Joins as one whose database is only watched until `node arm`; as `adopt` writes it.
+    /// Joins the cluster as observe-only until `node arm` is run. `adopt` sets this.
     #[serde(default)]
     pub joins_watched: bool,
-    /// Holds `raft`, `ledger`, `artifacts`, `backups` and `tls`; mode 0700.
+    /// The daemon's own directory, with mode 0700. It contains `raft`, `ledger`, `artifacts`,
+    /// `backups` and `tls`.
     #[serde(default = "default_data_dir")]
     pub data_dir: PathBuf,
     #[serde(default = "default_control_socket")]
     pub control_socket: PathBuf,
 }
 
-/// What all members must agree on: read by `cluster init` only, from then on it is in the log.
+/// The `[cluster]` table: settings that all members share. Only `cluster init` reads them. After
+/// that they are part of the replicated state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Cluster {
     pub name: String,
-    /// Refused below three times the worst election.
+    /// How long a loss of quorum is tolerated. It must be at least three times the longest
+    /// election.
     pub quorum_loss_grace: Millis,
-    /// Origins from which artifacts may come: URLs of directories, or `https://` for all of a scheme.
+    /// The origins from which artifacts may be downloaded. Each is a directory URL, or a whole
+    /// scheme such as `https://`.
     pub url_allow: Vec<String>,
-    /// Where `roll VERSION` finds a release: a URL with `{version}` in it, and a `SHA256SUMS` beside the file.
+    /// The URL from which `roll VERSION` downloads a release, with a `{version}` placeholder. A
+    /// `SHA256SUMS` file must be in the same directory.
     pub release_source: Option<String>,
     pub max_voters: usize,
 }
 
+/// The `[listen]` table: the addresses that the daemon binds and advertises.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Listen {
@@ -96,18 +110,19 @@ pub struct Listen {
     pub members: SocketAddr,
     pub probes: SocketAddr,
     pub agent_check: SocketAddr,
-    /// What others are told instead of `members`, where the two differ.
+    /// The address that other members connect to, if it differs from `members`.
     pub members_advertised: Option<String>,
-    /// What others are told instead of `api`: `https://host:port`.
+    /// The URL that clients connect to, as `https://host:port`, if it differs from `api`.
     pub api_advertised: Option<String>,
-    /// Without TLS: further host names under which browsers open the web page, as that of a proxy before it.
+    /// Additional host names under which browsers may open the web page without TLS, such as that
+    /// of a reverse proxy.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub page_names: Vec<String>,
-    /// Allows an API listener beyond loopback without TLS; `cluster show` says so.
+    /// Allows the API to listen on a non-loopback address without TLS. `cluster show` reports this.
     pub insecure_plaintext: bool,
 }
 
-/// PEM files of the API listener.
+/// The `[tls]` table: the PEM files of the API listener.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Tls {
@@ -115,11 +130,12 @@ pub struct Tls {
     pub key: PathBuf,
 }
 
+/// The `[raft]` table: heartbeat and election timing.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Raft {
     pub profile: Profile,
-    /// The three override the profile.
+    /// Overrides the profile's value, as do `election_min` and `election_max`.
     pub heartbeat: Option<Millis>,
     pub election_min: Option<Millis>,
     pub election_max: Option<Millis>,
@@ -145,7 +161,7 @@ pub struct Timeouts {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Log {
-    /// A filter as tracing-subscriber reads it: `info`, or `info,aegis_updates::agent=debug`.
+    /// A `tracing-subscriber` filter, such as `info` or `warn,openraft=debug`.
     pub filter: String,
     pub format: LogFormat,
 }
@@ -153,7 +169,7 @@ pub struct Log {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LogFormat {
-    /// Text on a terminal, else JSON.
+    /// Text on a terminal, and JSON otherwise.
     #[default]
     Auto,
     Text,
@@ -165,7 +181,7 @@ pub enum LogFormat {
 impl Eq for Config {}
 
 impl Config {
-    /// For showing it to people.
+    /// Redacts secrets, so that the configuration can be displayed.
     pub fn hide_secrets(&mut self) {
         self.database.hide_secrets();
         self.origins.hide_secrets();
@@ -185,7 +201,8 @@ impl Default for Cluster {
 }
 
 impl Default for Listen {
-    /// Loopback until there is TLS; not 9090, which is the database's.
+    /// Binds only to loopback, because TLS is off by default. The ports avoid 9090, which the
+    /// database uses.
     fn default() -> Self {
         let at = |port| SocketAddr::from(([127, 0, 0, 1], port));
         Self {
@@ -220,7 +237,7 @@ impl Default for Log {
 }
 
 impl Raft {
-    /// Heartbeat, shortest and longest election timeout.
+    /// Returns the heartbeat interval and the minimum and maximum election timeouts.
     pub fn timing(&self) -> (Millis, Millis, Millis) {
         let (heartbeat, min, max) = match self.profile {
             Profile::Lan => (Millis(200), Millis(500), Millis(1_000)),
@@ -235,13 +252,13 @@ impl Raft {
 }
 
 impl Listen {
-    /// Where other members reach this one.
+    /// Returns the address at which other members reach this one.
     pub fn members_address(&self) -> String {
         let own = || self.members.to_string();
         self.members_advertised.clone().unwrap_or_else(own)
     }
 
-    /// Where clients reach this member's API.
+    /// Returns the URL at which clients reach this member's API.
     pub fn api_address(&self, tls: bool) -> String {
         let scheme = if tls { "https" } else { "http" };
         let own = || format!("{scheme}://{}", self.api);

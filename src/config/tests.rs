@@ -1,4 +1,4 @@
-//! The configuration's own tests.
+//! Tests for loading, overriding, validating and redacting the configuration.
 
 use super::check::{check, host_is_local};
 use super::example::EXAMPLE;
@@ -24,14 +24,14 @@ fn example_is_valid() {
 fn an_unknown_key_names_the_nearest() {
     let text = EXAMPLE.replace("install_path", "instal_path");
     let Err(Error::UnknownKey { key, nearest, .. }) = read(&text, &[]) else {
-        panic!("accepted");
+        panic!("the unknown key was accepted");
     };
     assert_eq!(
         (key.as_str(), nearest.as_deref()),
         ("instal_path", Some("install_path"))
     );
-    let error =
-        read(EXAMPLE, &[("AEGIS_UPDATES_LISTEN__APPI", "127.0.0.1:1")]).expect_err("refused");
+    let error = read(EXAMPLE, &[("AEGIS_UPDATES_LISTEN__APPI", "127.0.0.1:1")])
+        .expect_err("the key is unknown");
     assert!(error.to_string().contains("`api`"), "{error}");
 }
 
@@ -123,10 +123,10 @@ fn what_is_printed_holds_no_secret() {
     let proxy = [("AEGIS_UPDATES_ORIGINS__PROXY", "http://a:horse@proxy:3128")];
     let mut config = read(&text, &proxy).expect("well-formed");
     assert!(!format!("{config:?}").contains("horse"));
-    let http = config.database.http.clone().expect("it is there");
+    let http = config.database.http.clone().expect("the table is set");
     assert!(!format!("{http:?}").contains("horse"));
     config.hide_secrets();
-    let shown = toml::to_string(&config).expect("it can be printed");
+    let shown = toml::to_string(&config).expect("the configuration serializes");
     assert!(
         shown.contains("PASSWORD") && shown.contains("//proxy:3128") && !shown.contains("horse"),
         "{shown}"
@@ -158,7 +158,6 @@ fn variables_a_variable_is_text_where_text_is_wanted_and_keeps_its_case() {
     assert!(read(EXAMPLE, &wrong).is_err());
 }
 
-/// `same_loopback`, `loopback_members`
 #[test]
 fn same_loopback_and_loopback_members_what_others_are_told_must_lead_here() {
     let apart = ("AEGIS_UPDATES_LISTEN__MEMBERS", "192.0.2.1:7461");

@@ -1,5 +1,8 @@
-//! Copies files and directories with all that they have. The disk stays usable meanwhile: this daemon's own store is on one
-//! too, and a daemon that ends itself over it would begin the copy anew with its next life, the database being down.
+//! Copies files and directories with their metadata, for a data-directory copy.
+//!
+//! The contents are written with throttling, because the Raft store may be on the same disk. The
+//! daemon exits if its store stalls, and would then restart the copy from the beginning while the
+//! database is down.
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -18,7 +21,7 @@ use crate::agent::files::{self, Error, at, off_runtime};
 use crate::agent::lock::ExecutorLock;
 use crate::agent::session::{self, ResourceLimits};
 
-/// The thread that copies for a future that is gone must not go on.
+/// Clears the flag when dropped, which stops the copying thread if its future is cancelled.
 struct Wanted(Arc<AtomicBool>);
 
 impl Drop for Wanted {
@@ -27,6 +30,7 @@ impl Drop for Wanted {
     }
 }
 
+/// Copies `entries` into `to`, first the contents and then the metadata.
 pub async fn copied(
     entries: Vec<PathBuf>,
     to: &Path,
@@ -48,7 +52,7 @@ pub async fn copied(
     ended.map_err(|_| Trouble::TookTooLong(within))?
 }
 
-/// Directories, and the bytes of files.
+/// Creates the directories and copies the contents of regular files.
 fn fill(entries: &[PathBuf], to: &Path, is_wanted: &AtomicBool) -> Result<(), Error> {
     for from in entries {
         let to = to.join(from.file_name().unwrap_or_default());
@@ -65,8 +69,9 @@ fn fill(entries: &[PathBuf], to: &Path, is_wanted: &AtomicBool) -> Result<(), Er
     Ok(())
 }
 
-/// By `cp`, which keeps owners, attributes, times and links, and leaves the bytes that lie there. It holds the lock: a
-/// daemon that is started after the death of this one ends it before it does anything.
+/// Copies owners, attributes, timestamps and links with `cp`, without touching file contents.
+///
+/// `cp` shares the executor lock, so if this daemon dies, the next one kills `cp` before it acts.
 async fn complete(entries: &[PathBuf], to: &Path, lock: &ExecutorLock) -> Result<(), Trouble> {
     let failed = |error: std::io::Error| Trouble::Copy(error.to_string());
     let mut command = Command::new("cp");

@@ -1,4 +1,5 @@
-//! A database whose manager this program does not know: it is spoken to by commands from the host's own file.
+//! The backend of `ExternalManager` for any process manager without dedicated support. It runs the
+//! `start` and `status` commands from the host's configuration file.
 
 use std::time::Duration;
 
@@ -9,13 +10,15 @@ use super::{Error, proc};
 use crate::agent::files;
 use crate::agent::install::Install;
 
-/// `start` brings the database up; `status` ends with 0 while its manager keeps it up, and with 3 (as for an init
-/// script) when a person stopped it.
+/// Controls the database through two configured commands.
+///
+/// `start` starts the database. `status` exits with 0 while the manager keeps the database running,
+/// and with 3 if an operator stopped it, like an init script.
 pub struct Command {
     pub start: Vec<String>,
     pub status: Vec<String>,
     pub install: Install,
-    /// Which of several databases of one file it is.
+    /// The database's port, which distinguishes several databases that run the same binary.
     pub port: u16,
 }
 

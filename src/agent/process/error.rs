@@ -1,4 +1,4 @@
-//! What can go wrong with the database's process, and which class of failure (SPEC §9) each is.
+//! Errors from finding, stopping or starting the database's process, and their failure classes.
 
 use std::io;
 use std::path::PathBuf;
@@ -27,10 +27,11 @@ pub enum Error {
     NotAllowed { why: String },
     #[error("failed to start the database: {why}")]
     StartFailed { why: String },
-    /// The database's own process manager does not do, or does not know, what it should.
+    /// An external process manager could not be queried, failed a request or is misconfigured.
     #[error("{manager}: {why}")]
     Manager { manager: String, why: String },
-    /// It is never touched and never duplicated.
+    /// Another process listens on the database's port. The agent neither stops it nor starts a
+    /// second database beside it.
     #[error(
         "port {port} is in use by {}, but `database.install_path` is {}; nothing was changed. If that process is \
          the database, configure the path of its binary. Otherwise, configure the correct port",
@@ -46,10 +47,11 @@ pub enum Error {
 }
 
 impl Error {
+    /// Returns the failure class that is reported to the cluster.
     pub fn class(&self) -> Class {
         match self {
             Self::Io(error) if error.is_disk_full() => Class::DiskFull,
-            // Stopping is what saves the data, so a stop that does not end is a flush that failed.
+            // The database saves its data on shutdown, so a stop that hangs is a failed flush.
             Self::StillStopping { .. } => Class::FlushFailed,
             Self::NotAllowed { .. } => Class::ApplyFailed,
             Self::Io(_)

@@ -1,12 +1,15 @@
-//! Which TCP connections carry nothing, by the kernel's socket diagnostics (sock_diag(7)): clients and balancers keep
-//! theirs open for the next request, and a drain that waited for them would wait for ever.
+//! Finds idle TCP connections through the kernel's socket diagnostics (sock_diag(7)).
+//!
+//! Clients and load balancers keep connections open between requests. A drain has to ignore these,
+//! or it would never finish.
 
 use std::collections::BTreeSet;
 use std::io;
 
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketType, netlink, recv, send, socket};
 
-/// Longer than the pause between two packets of an answer that is being sent.
+/// How long a connection must carry no data to count as idle. This is longer than the gap between
+/// two packets of a response.
 const QUIET_MS: u32 = 1_000;
 
 const REQUEST_AND_DUMP: u16 = 0x301;
@@ -15,15 +18,17 @@ const ERROR: u16 = 2;
 const DONE: u16 = 3;
 const TCP: u8 = 6;
 const ESTABLISHED: u32 = 1 << 1;
-/// The attribute `INET_DIAG_INFO`: a `tcp_info` of linux/tcp.h.
+/// `INET_DIAG_INFO`, the attribute that holds a `tcp_info` (`linux/tcp.h`).
 const INFO: u16 = 2;
 const HEADER: usize = 16;
 const SOCKET: usize = 72;
-/// Of the kernel's own messages, each with at most a page or two.
+/// The size of the receive buffer. The kernel's messages are a page or two at most.
 const BUFFER: usize = 64 * 1024;
 
-/// Inodes of connections to `port` of this host on which nothing is under way: for a second no byte moved, and the
-/// last word was not a client's. A request that takes long is no idle one.
+/// Returns the socket inodes of the idle connections to local port `port`.
+///
+/// A connection is idle if it carried no data for a second and the client was not the last to send.
+/// A client that is waiting for a slow response therefore keeps its connection active.
 pub fn idle(port: u16) -> io::Result<BTreeSet<u64>> {
     let mut found = BTreeSet::new();
     for family in [AddressFamily::INET, AddressFamily::INET6] {
@@ -36,6 +41,7 @@ pub fn idle(port: u16) -> io::Result<BTreeSet<u64>> {
     Ok(found)
 }
 
+/// Compares the `tcpi_last_data_sent` and `tcpi_last_data_recv` fields of a `tcp_info`.
 fn is_idle(info: &[u8]) -> bool {
     let (Some(sent_ms), Some(received_ms)) = (u32_at(info, 44), u32_at(info, 52)) else {
         return false;
@@ -43,13 +49,14 @@ fn is_idle(info: &[u8]) -> bool {
     sent_ms.min(received_ms) >= QUIET_MS && sent_ms <= received_ms
 }
 
+/// Calls `each` with the local port, inode and `tcp_info` of every established TCP socket.
 fn dump(family: AddressFamily, each: &mut dyn FnMut(u16, u64, &[u8])) -> io::Result<()> {
     let socket = socket(
         AddressFamily::NETLINK,
         SocketType::RAW,
         Some(netlink::SOCK_DIAG),
     )?;
-    // `nlmsghdr`, then `inet_diag_req_v2` with an id of zeros: every socket.
+    // An `nlmsghdr`, followed by an `inet_diag_req_v2` whose zero ID matches every socket.
     let mut ask = vec![0; HEADER + 56];
     let length = u32::try_from(ask.len()).unwrap_or_default();
     ask[0..4].copy_from_slice(&length.to_ne_bytes());
@@ -82,7 +89,7 @@ fn dump(family: AddressFamily, each: &mut dyn FnMut(u16, u64, &[u8])) -> io::Res
     }
 }
 
-/// What the first message carries, its kind, and what follows it.
+/// Splits off the first netlink message. Returns its payload, its type and the remaining bytes.
 fn next_message(bytes: &[u8]) -> Option<(&[u8], u16, &[u8])> {
     let length = usize::try_from(u32_at(bytes, 0)?).ok()?;
     let body = bytes.get(HEADER..length)?;
@@ -90,7 +97,7 @@ fn next_message(bytes: &[u8]) -> Option<(&[u8], u16, &[u8])> {
     Some((body, u16_at(bytes, 4)?, after))
 }
 
-/// `inet_diag_msg` and its attributes.
+/// Parses an `inet_diag_msg` and passes its `tcp_info` attribute to `each`.
 fn read(message: &[u8], each: &mut dyn FnMut(u16, u64, &[u8])) {
     let local = message.get(4..6).and_then(|port| port.try_into().ok());
     let (Some(local), Some(inode)) = (local, u32_at(message, 68)) else {
@@ -128,7 +135,7 @@ mod tests {
 
     use tokio::time::Instant;
 
-    /// A `tcp_info` whose last byte was sent and received so long ago.
+    /// Builds a `tcp_info` with the given times since data was last sent and received.
     fn info(sent_ms: u32, received_ms: u32) -> Vec<u8> {
         let mut info = vec![0; 60];
         info[44..48].copy_from_slice(&sent_ms.to_ne_bytes());
@@ -139,9 +146,15 @@ mod tests {
     #[test]
     fn pooled_connections_idle_is_who_was_answered_a_while_ago() {
         assert!(is_idle(&info(5_000, 5_002)));
-        assert!(!is_idle(&info(300, 302)), "it may ask again at once");
-        assert!(!is_idle(&info(9_000, 8_000)), "it waits for its answer");
-        assert!(!is_idle(&info(10, 8_000)), "an answer is being sent");
+        assert!(
+            !is_idle(&info(300, 302)),
+            "the client may send another request immediately"
+        );
+        assert!(
+            !is_idle(&info(9_000, 8_000)),
+            "the client is waiting for a response"
+        );
+        assert!(!is_idle(&info(10, 8_000)), "a response is being sent");
         assert!(!is_idle(&[]));
     }
 
@@ -158,11 +171,15 @@ mod tests {
         assert_eq!(idle(port).unwrap().len(), 0);
         let end = Instant::now() + Duration::from_secs(10);
         while idle(port).unwrap().is_empty() {
-            assert!(Instant::now() < end, "it never rests");
+            assert!(Instant::now() < end, "the connection never became idle");
             std::thread::yield_now();
         }
         client.write_all(b"question").unwrap();
         served.read_exact(&mut [0; 8]).unwrap();
-        assert_eq!(idle(port).unwrap().len(), 0, "it waits for its answer");
+        assert_eq!(
+            idle(port).unwrap().len(),
+            0,
+            "the client is waiting for a response"
+        );
     }
 }

@@ -1,10 +1,11 @@
-//! Who keeps a running database: the nearest process above it that would start it again.
+//! Detects which process manager runs a database, from the process's ancestors and its control
+//! group.
 
 use std::path::PathBuf;
 
 use super::{pm2, proc};
 
-/// Programs that start again what ends below them, by the words of their command lines.
+/// Process managers without a dedicated backend, by the program name in their command line.
 const OTHERS: [&str; 8] = [
     "supervisord",
     "runsv",
@@ -16,9 +17,10 @@ const OTHERS: [&str; 8] = [
     "containerd-shim",
 ];
 
+/// The process manager that would restart a running database.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Keeper {
-    /// Our own supervisor.
+    /// The built-in supervisor (`run-database`).
     Own,
     Systemd {
         unit: String,
@@ -27,14 +29,15 @@ pub enum Keeper {
         name: String,
         home: PathBuf,
     },
-    /// A manager that is spoken to by commands only.
+    /// A manager that can only be controlled through configured commands.
     Other {
         program: String,
     },
-    /// Nothing would start it again.
+    /// Nothing would restart the database.
     Nobody,
 }
 
+/// Returns the nearest ancestor of `pid` that is a process manager, or else its systemd unit.
 /// Blocking.
 pub fn keeper_of(pid: u32) -> Keeper {
     let above = std::iter::successors(proc::parent(pid), |next| proc::parent(*next));
@@ -67,7 +70,8 @@ pub fn keeper_of(pid: u32) -> Keeper {
     }
 }
 
-/// PM2 tells each process its own name, and in its title where it lives.
+/// Reads the PM2 process name from the environment of `pid`, and `PM2_HOME` from the PM2 daemon's
+/// process title.
 fn by_pm2(pid: u32, title: &[String]) -> Keeper {
     let title = title.first().map_or("", String::as_str);
     let home = title
@@ -80,19 +84,21 @@ fn by_pm2(pid: u32, title: &[String]) -> Keeper {
     }
 }
 
-/// `/system.slice/aegis.service`: the last part.
+/// Returns the innermost service in a control group path, such as `aegis.service` in
+/// `/system.slice/aegis.service`.
 fn unit_of(group: &str) -> Option<String> {
     let unit = group.rsplit('/').find(|part| part.ends_with(".service"))?;
     Some(unit.to_owned())
 }
 
+/// Whether the control group is a service of a `systemd --user` instance.
 fn is_a_persons_unit(group: &str) -> bool {
     let unit = unit_of(group);
     group.contains("/user@") && unit.is_some_and(|unit| !unit.starts_with("user@"))
 }
 
-/// A process that a shell or a cron job left behind lies in somebody else's unit. Of its own unit it is the main
-/// process, or the child of that.
+/// Whether `pid` is the unit's main process or a child of it. A process that was started from a
+/// shell or a cron job is also inside a unit, but that unit would not restart it.
 fn is_main(pid: u32, unit: &str) -> bool {
     let mut command = std::process::Command::new("systemctl");
     let said = command

@@ -1,4 +1,7 @@
-//! What a database is started with, beside its binary: as configured, or as the kernel tells of one that runs.
+//! The arguments, environment, directory, user and limits that a database is started with.
+//!
+//! A `Launch` comes either from the configuration or from `/proc`. Comparing the two shows what a
+//! restart would change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -10,20 +13,21 @@ use serde::{Deserialize, Serialize};
 use super::proc;
 use crate::agent::session::{Owner, ResourceLimits};
 
-/// Its environment holds secrets, so it is not printed.
+/// Everything except the binary that is needed to start a database. `Debug` omits the fields,
+/// because the environment can hold secrets.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Launch {
-    /// Without the program itself.
+    /// The arguments, without the program name.
     pub arguments: Vec<String>,
-    /// All that the database gets; nothing is inherited.
+    /// The complete environment. Nothing is inherited.
     pub environment: BTreeMap<String, String>,
     pub working_dir: PathBuf,
-    /// Absent: the supervisor's own user.
+    /// `None` means the supervisor's own user.
     pub owner: Option<Owner>,
     pub limits: ResourceLimits,
 }
 
-/// Of every session or service manager; no database reads them.
+/// Variables that login sessions and service managers set. They do not configure the database.
 const NOT_ITS_OWN: [&str; 27] = [
     "CREDENTIALS_DIRECTORY",
     "DBUS_SESSION_BUS_ADDRESS",
@@ -55,14 +59,16 @@ const NOT_ITS_OWN: [&str; 27] = [
 ];
 const NOT_ITS_OWN_BEGIN: [&str; 5] = ["LC_", "PM2_", "SSH_", "SUDO_", "XDG_"];
 
-/// In an argument's name these words announce a secret.
+/// If a flag's name contains one of these words, its value is hidden in messages.
 const SECRET: [&str; 5] = ["pass", "secret", "token", "key", "credential"];
 
 impl Launch {
-    /// As this process was started. `None`: it has ended, or this user may not look into it.
+    /// Reads how process `pid` was started. Returns `None` if it has exited or this user may not
+    /// inspect it.
     pub fn of(pid: u32) -> Option<Self> {
         let (owner, open_files) = proc::rights(pid)?;
-        // Fewer than we have ourselves says nothing: a database gets all that we may give.
+        // By default a database gets this process's hard limit, so only a higher limit needs to be
+        // recorded.
         let ours = getrlimit(Resource::Nofile).maximum;
         let open_files = open_files.filter(|files| ours.is_some_and(|ours| *files > ours));
         Some(Self {
@@ -77,14 +83,14 @@ impl Launch {
         })
     }
 
-    /// Variables that the database may read, as opposed to those of any session.
+    /// Returns the environment without the variables that any session has.
     pub fn own_variables(&self) -> impl Iterator<Item = (&String, &String)> {
         let all = self.environment.iter();
         all.filter(|(name, _)| is_its_own(name))
     }
 
-    /// In what a running database differs from what is `wanted`: arguments whole, of variables the names.
-    /// `None`: a start would change nothing.
+    /// Describes how this running database differs from `wanted`, or returns `None` if a restart
+    /// would change nothing. Environment variables are listed by name only.
     pub fn differs_from(&self, wanted: &Self) -> Option<String> {
         let mut all = Vec::new();
         let (runs, asked) = (options(&self.arguments), options(&wanted.arguments));
@@ -128,7 +134,7 @@ impl Launch {
     }
 }
 
-/// The value of one of these flags, as `--flag value` or `--flag=value`.
+/// Returns the value of any of the flags in `names`, given as `--flag value` or `--flag=value`.
 pub fn argument(arguments: &[String], names: &[&str]) -> Option<String> {
     let pairs = arguments.iter().zip(arguments.iter().skip(1));
     let apart = pairs
@@ -156,7 +162,7 @@ fn is_its_own(name: &str) -> bool {
 #[derive(PartialEq, Eq)]
 struct Opt(Vec<String>);
 
-/// In the order in which they stand.
+/// Groups each flag with the values that follow it, preserving their order.
 fn options(arguments: &[String]) -> Vec<Opt> {
     let mut options: Vec<Opt> = Vec::new();
     for word in arguments {
@@ -211,7 +217,7 @@ mod tests {
         assert_eq!(
             runs.differs_from(&same),
             None,
-            "order and PATH mean nothing"
+            "argument order and PATH are ignored"
         );
         let other = launch("-p 9092 --data-dir /a --password horse", &[("X", "2")]);
         let said = runs.differs_from(&other).unwrap();

@@ -1,5 +1,15 @@
-//! The database's process: found, stopped and started. One file per process manager, and one for what
-//! `/proc` says. What version runs, and when to stop, is decided elsewhere.
+//! Finds, stops and starts the database's process through its process manager.
+//!
+//! The executor sees only the `ProcessManager` trait, which has two implementations:
+//!
+//! - `ExternalManager` leaves the database under systemd, PM2 or configured commands. Each of these
+//!   implements the smaller `ServiceBackend` trait.
+//! - `BuiltinManager` is the client of the built-in supervisor, for a database that has no other
+//!   process manager.
+//!
+//! `detect` identifies the manager of a running database, and `proc` reads process and socket
+//! information from `/proc`. The host state machine decides when to stop the database and which
+//! binary to start.
 
 mod command;
 mod error;
@@ -35,51 +45,63 @@ use crate::agent::files::{self, at};
 use crate::agent::machine::{Managed, With};
 use crate::base::digest::Digest;
 
-/// Who keeps the database's process: starts it, and starts it again when it ends by itself. What runs is found
-/// and never remembered, since a database is older than most daemons beside it.
+/// Controls the database through whatever starts it and restarts it after a crash.
+///
+/// Implementations must discover the running process and cannot rely on having started it, because
+/// the database usually outlives the daemon.
 pub trait ProcessManager: Send + Sync + 'static {
+    /// Returns the database's process, or `None` if it is not running.
     fn running(&self) -> BoxFuture<'_, Result<Option<Life>, Error>>;
 
-    /// The database ends by one SIGTERM. Our own supervisor then leaves it down until `start`; another manager
-    /// starts at once what is installed now, but where it `stays_down`. Asked again, it is only waited for.
+    /// Stops the database with a single SIGTERM and waits for it to exit. A repeated call only
+    /// waits.
+    ///
+    /// The built-in supervisor leaves the database stopped until `start`. An external manager
+    /// immediately starts the binary that is now installed, unless `stays_down` is set.
     fn stop(&self, timeout: Duration, stays_down: bool) -> BoxFuture<'_, Result<(), Error>>;
 
-    /// Whether the database can be kept down for a while, with all that it saved.
+    /// Returns an error unless the manager can let the database finish saving its data and then
+    /// keep it stopped.
     fn keeps_down(&self) -> BoxFuture<'_, Result<(), Error>>;
 
-    /// What lies installed, for one that would read it again before it starts it: the database is down meanwhile.
+    /// Passes on the known digest of the installed file, so that a manager which verifies the
+    /// binary before a start does not hash it again while the database is down.
     fn knows(&self, _installed: Option<Known>) {}
 
-    /// Starts what is installed, if that is what is expected. A database that runs already is the answer.
+    /// Starts the installed binary and returns its process. If the database is already running,
+    /// returns that process. The built-in supervisor refuses a binary whose digest is not
+    /// `expected`.
     fn start(&self, expected: Digest, with: With) -> BoxFuture<'_, Result<Life, Error>>;
 
-    /// Asked every second. Where the manager itself was gone it is there again, and this says what was done.
+    /// Restarts the process manager itself if it has died, and returns a description of the repair.
+    /// Called every second.
     fn tend(&self) -> BoxFuture<'_, Result<Option<String>, Error>>;
 
-    /// A new process after a crash is its work, and nobody else's.
+    /// Whether restarting a crashed database is left entirely to this manager.
     fn restarts(&self) -> bool;
 
-    /// Whether the database gets its arguments and environment from our configuration.
+    /// Whether the database gets its arguments and environment from the daemon's configuration.
     fn uses_configured_launch(&self) -> bool {
         false
     }
 
-    /// What it says of the database besides whether it runs. Asked with every look, so it must cost little.
+    /// Returns the manager's view of the database, such as its restart count and configuration
+    /// drift. Called for every health probe, so it must be cheap.
     fn managed(&self) -> BoxFuture<'_, Managed>;
 
-    /// What it said before is too old for what is about to be decided.
+    /// Discards cached status, so that the next decision is based on a fresh query.
     fn forget(&self) {}
 }
 
-/// One life of one process; a pid alone may be used again.
+/// Identifies a process by its PID and start time, because a PID alone can be reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Life {
     pub pid: u32,
-    /// In clock ticks since boot.
+    /// The start time, in clock ticks since boot.
     pub start_ticks: u64,
 }
 
-/// A database that runs, and the very file that it executes.
+/// A running database process and the digest of the file that it is executing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Running {
     pub life: Life,
@@ -87,7 +109,7 @@ pub struct Running {
 }
 
 impl Life {
-    /// `None`: no such process runs.
+    /// Returns the identity of process `pid`, or `None` if it is not running.
     pub fn of(pid: u32) -> Option<Self> {
         let start_ticks = proc::start_ticks(pid)?;
         Some(Self { pid, start_ticks })
@@ -97,14 +119,16 @@ impl Life {
         Self::of(self.pid) == Some(self)
     }
 
-    /// Signals through it cannot reach another process that got the pid later, if it is still this life afterwards.
+    /// Opens a pidfd, whose signals cannot reach a later process that reuses the PID. Check
+    /// `is_running` afterwards, because the PID may have been reused before this call.
     pub fn handle(self) -> io::Result<OwnedFd> {
         let pid = i32::try_from(self.pid).ok().and_then(Pid::from_raw);
         let pid = pid.ok_or(io::ErrorKind::InvalidInput)?;
         Ok(pidfd_open(pid, PidfdFlags::NONBLOCK)?)
     }
 
-    /// Its end is what every signal of ours wants, so one that has ended is no error.
+    /// Sends a signal. It is not an error if the process has already exited, because signals are
+    /// only used to stop it.
     pub fn signal(self, signal: Signal) -> io::Result<()> {
         match self.handle() {
             Ok(handle) if self.is_running() => match pidfd_send_signal(&handle, signal) {
@@ -119,7 +143,8 @@ impl Life {
 }
 
 impl Running {
-    /// The database that the manager knows, with what it executes; `None`: it does not run.
+    /// Asks the manager for the database's process and hashes its executable. Returns `None` if the
+    /// database is not running.
     pub async fn find(
         manager: &dyn ProcessManager,
         digests: &Arc<Digests>,
@@ -130,14 +155,14 @@ impl Running {
         }
     }
 
-    /// `None`: it has ended.
+    /// Hashes the executable of a process. Returns `None` if the process has exited.
     pub async fn of(life: Life, digests: &Arc<Digests>) -> Result<Option<Self>, Error> {
         let digests = Arc::clone(digests);
         files::off_runtime(move || {
             let executable = proc::open_executable(life.pid);
             let digest = executable.and_then(|file| digests.of_file(&file));
             match digest {
-                // Its end, and even a stranger under its pid, may come between two looks.
+                // The process may have exited during the hashing, and its PID may have been reused.
                 _ if !life.is_running() => Ok(None),
                 Ok(digest) => Ok(Some(Self { life, digest })),
                 Err(error) => {
@@ -150,8 +175,10 @@ impl Running {
     }
 }
 
-/// Established connections to the database's port: what a drain waits for. Not those of this process: it looks
-/// all the while, and where an answer takes longer than the pause between two looks, there is always one.
+/// Counts the active client connections to the database's port, which a drain waits for.
+///
+/// The daemon's own connections are excluded. It probes continuously, so with a slow database one
+/// of them would always be open and the drain would never finish.
 pub async fn connections(port: u16) -> Result<usize, Error> {
     let counted = files::off_runtime(move || proc::connections(port, std::process::id())).await;
     counted.map_err(|error| Error::Io(at("read", "/proc/net/tcp".as_ref())(error)))

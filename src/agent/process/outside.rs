@@ -1,6 +1,10 @@
-//! A database that another process manager keeps, and goes on keeping: systemd, PM2, or one that is spoken to by
-//! configured commands. A planned restart is one SIGTERM to the database itself; its manager then starts what is
-//! installed by now, also if this daemon has died meanwhile. Only a manager that waits, or gave up, is told to start.
+//! Controls a database that stays under an external process manager: systemd, PM2 or configured
+//! commands.
+//!
+//! For a planned restart, the agent sends one SIGTERM directly to the database. The manager then
+//! starts the newly installed binary, even if the daemon has died in between. The agent sends a
+//! start request only if the manager is delaying the restart, has given up or has stopped the
+//! service.
 
 use std::path::PathBuf;
 use std::process::{Output, Stdio};
@@ -19,74 +23,81 @@ use crate::agent::json_file;
 use crate::agent::machine::{Managed, With};
 use crate::base::digest::Digest;
 
-/// Nobody announces the end, or the start, of a process that is not our child.
+/// The database is not the daemon's child, so its exit and start are detected by polling.
 const LAP: Duration = Duration::from_millis(50);
-/// A manager that starts it again by itself mostly does so at once.
+/// How long to wait for an automatic restart before requesting one. It is usually immediate.
 const WAITS_MAX: Duration = Duration::from_secs(1);
-/// A manager's own program that hangs must not hang this daemon.
+/// Keeps a hung `systemctl`, `pm2` or configured command from blocking the daemon.
 const ANSWER_MAX: Duration = Duration::from_secs(20);
 
-/// The database as its manager knows it.
+/// The operations that `ExternalManager` needs from a specific process manager.
 pub trait Unit: Send + Sync + 'static {
-    /// For people, as in `systemd (aegis.service)`.
+    /// Returns a name for messages, such as `systemd (aegis.service)`.
     fn name(&self) -> String;
 
-    /// The command that shows what the database said.
+    /// Returns the command that shows the database's log.
     fn log(&self) -> String {
         String::new()
     }
 
+    /// Queries the manager for the current status of the service.
     fn look(&self) -> BoxFuture<'_, Result<Seen, Error>>;
 
-    /// The database is down, and the manager waits or gave up.
+    /// Starts a database that is down and that the manager is not about to restart.
     fn start(&self) -> BoxFuture<'_, Result<(), Error>>;
 
-    /// For a manager that starts nothing by itself: stop and start as one order, which it carries out even if this
-    /// daemon dies meanwhile.
+    /// Stops and starts the database in a single request, which the manager completes even if the
+    /// daemon dies. Used if the manager does not restart processes automatically.
     fn restart(&self) -> BoxFuture<'_, Result<(), Error>>;
 
-    /// The database is stopped, and stays so until `start`.
+    /// Stops the database and keeps it stopped until `start`.
     fn stop(&self) -> BoxFuture<'_, Result<(), Error>>;
 
-    /// What of `look` may be this old.
+    /// How long a result of `query_status` may be cached.
     fn look_age_max(&self) -> Duration;
 
-    /// What is wrong between the manager and this process of it. Asked often, so without any program.
+    /// Returns a warning if process `pid` has lost its manager. Called often, so it must not run
+    /// any program.
     fn lost(&self, _pid: u32) -> Option<String> {
         None
     }
 }
 
+/// The state of the database's service, as reported by its process manager.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Seen {
-    /// The database's, or that of a script that started it.
+    /// The PID of the database, or of a wrapper script that started it.
     pub pid: Option<u32>,
     pub state: State,
-    /// After one SIGTERM the manager starts the database again by itself.
+    /// Whether the manager restarts the database automatically after a SIGTERM.
     pub restarts: bool,
-    /// Why a restart needs a person's word first.
+    /// Why a restart needs an operator's consent, for example because it would apply changes that a
+    /// rollback cannot undo.
     pub drift: Option<String>,
-    /// Why the manager cannot be told to stop it.
+    /// Why the manager cannot safely stop the database and keep it stopped.
     pub no_stop: Option<String>,
-    /// How often the manager has started it again by itself, since it last began to count.
+    /// The number of automatic restarts since the manager last reset its counter.
     pub restarted: u64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum State {
-    /// It runs, or is being started.
+    /// Running or starting.
     Up,
-    /// It is down, and will be started by itself after a while.
+    /// Down, and the manager will restart it after a delay.
     Waits,
-    /// A person stopped it.
+    /// Stopped on request, usually by an operator.
     Stopped,
+    /// Down, and the manager no longer tries to restart it.
     GaveUp,
 }
 
+/// The `ProcessManager` for a database that runs under a `ServiceBackend`.
 pub struct Outside {
     unit: Box<dyn Unit>,
     install: Install,
-    /// Which life was told to end: a second SIGTERM could cut the save short.
+    /// The file that records which process was asked to stop. It survives a daemon restart and
+    /// prevents a second SIGTERM, which could interrupt the database while it saves its data.
     note: PathBuf,
     memory: Mutex<Memory>,
 }
@@ -98,7 +109,7 @@ struct Memory {
 }
 
 impl Outside {
-    /// `data_dir` is this program's own.
+    /// `data_dir` is the daemon's data directory, not the database's.
     pub fn new(unit: impl Unit, install: impl Into<Install>, data_dir: &std::path::Path) -> Self {
         Self {
             unit: Box::new(unit),
@@ -135,12 +146,14 @@ impl Outside {
         Ok(found)
     }
 
+    /// Returns the process that was last asked to stop.
     async fn told(&self) -> Option<Life> {
         let path = self.note.clone();
         let read = files::off_runtime(move || json_file::read(&path));
         read.await.ok()?
     }
 
+    /// Asks the process to stop, unless it has been asked already.
     async fn end(&self, life: Life, stays_down: bool) -> Result<(), Error> {
         if self.told().await == Some(life) {
             return Ok(());
@@ -158,6 +171,8 @@ impl Outside {
         }
     }
 
+    /// Waits for a new database process, and requests a start if the manager does not start one.
+    /// The caller has to apply a timeout.
     async fn started(&self) -> Result<Life, Error> {
         let (mut is_told, begun) = (false, Instant::now());
         let ended = self.told().await;
@@ -196,7 +211,8 @@ impl Outside {
             Ok(seen) => (Some(seen), life.and_then(|life| self.unit.lost(life.pid))),
             Err(error) => (None, Some(error.to_string())),
         };
-        // Who cannot be asked cannot restart it either: found out before the node leaves the balancer.
+        // A manager that cannot be queried cannot restart the database either. Reporting this as
+        // drift fails the update before the node is drained.
         let unasked = trouble.clone().filter(|_| seen.is_none());
         Managed {
             name: self.unit.name(),
@@ -232,7 +248,7 @@ impl ProcessManager for Outside {
     fn stop(&self, within: Duration, stays_down: bool) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             let Some(life) = self.find().await? else {
-                // It may be about to start it.
+                // The manager may be about to restart the database.
                 return match stays_down {
                     true => self.unit.stop().await,
                     false => Ok(()),
@@ -249,7 +265,7 @@ impl ProcessManager for Outside {
         })
     }
 
-    /// The settings are the manager's own.
+    /// Ignores the launch configuration, because the manager has its own.
     fn start(&self, _expected: Digest, _with: With) -> BoxFuture<'_, Result<Life, Error>> {
         Box::pin(self.started())
     }
@@ -271,7 +287,8 @@ impl ProcessManager for Outside {
     }
 }
 
-/// Runs a manager's own program, and gives what it printed. `manager`: for whom a failure is told.
+/// Runs a process manager's command and returns its standard output. A non-zero exit status is an
+/// error. `manager` names the manager in error messages.
 pub async fn run(manager: &str, command: Command) -> Result<String, Error> {
     let program = command.as_std().get_program().to_owned();
     let output = ended(manager, command).await?;
@@ -286,7 +303,7 @@ pub async fn run(manager: &str, command: Command) -> Result<String, Error> {
     })
 }
 
-/// For a program whose status is the answer.
+/// Runs a command with a timeout, and leaves its exit status for the caller to interpret.
 pub async fn ended(manager: &str, mut command: Command) -> Result<Output, Error> {
     let failed = |why: String| Error::Manager {
         manager: manager.to_owned(),

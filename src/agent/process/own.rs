@@ -1,5 +1,8 @@
-//! The process manager `own`, for a database that has no other: the daemon's side of the supervisor. It asks the
-//! supervisor, makes one where none answers, and never starts a database itself.
+//! The daemon's client for the built-in supervisor (`manager = "own"`), which runs a database that
+//! has no other process manager.
+//!
+//! It sends requests over the supervisor's control socket, and spawns a supervisor if none
+//! responds. It never starts the database itself.
 
 use std::ffi::OsString;
 use std::io;
@@ -20,31 +23,34 @@ use crate::agent::machine::{Managed, With};
 use crate::agent::supervisor::{self, Configured, Note, Outcome, Reply, Request, Settings, Status};
 use crate::base::digest::Digest;
 
-/// A status, or a start with the hashing of one binary: far less, on any disk that serves a database.
+/// The timeout for a request. A start may have to hash the binary, which takes far less on any disk
+/// that is fit for a database.
 const ANSWER_LIMIT: Duration = Duration::from_secs(30);
 const STATUS_LIMIT: Duration = Duration::from_secs(2);
 const SUPERVISOR_START_LIMIT: Duration = Duration::from_secs(10);
-/// How long a port that no process holds may still be that of one which the kernel is ending.
+/// How long to wait for a port that has no visible owner, because the kernel may still be cleaning
+/// up a process that exited.
 const ENDING_LIMIT: Duration = Duration::from_secs(2);
 
+/// The `ProcessManager` for a database that runs under the built-in supervisor.
 #[derive(Debug)]
 pub struct Own {
     settings: Settings,
     /// The database's TCP port on this host.
     port: u16,
-    /// Ways to start a supervisor, program and arguments, as in `aegis-updates run-database --config FILE`. Where one
-    /// comes to nothing, the next is tried.
+    /// Alternative command lines that start a supervisor, such as `aegis-updates run-database
+    /// --config FILE`. Each attempt uses the next one.
     commands: Vec<Vec<OsString>>,
     made: AtomicUsize,
-    /// Held while a supervisor is made: one is enough.
+    /// Held while a supervisor is spawned, so that concurrent callers spawn only one.
     making: Mutex<()>,
     installed: Memory<Option<Known>>,
-    /// Its supervisor has the newest program.
+    /// Set once the supervisor has been asked to switch to the installed aegis-updates binary.
     renewed: AtomicBool,
 }
 
 impl ProcessManager for Own {
-    /// Also while its supervisor is gone.
+    /// Falls back to the supervisor's state file and `/proc` if the supervisor does not respond.
     fn running(&self) -> BoxFuture<'_, Result<Option<Life>, Error>> {
         Box::pin(async move {
             match self.status().await {
@@ -65,7 +71,7 @@ impl ProcessManager for Own {
     fn stop(&self, timeout: Duration, _: bool) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             self.ensure_supervisor().await?;
-            // The supervisor answers at its deadline by itself; the margin is for a busy host.
+            // The supervisor responds when `timeout` expires. The margin allows for a busy host.
             let limit = timeout.saturating_add(ANSWER_LIMIT);
             let reply = self.call(&Request::stop(timeout), limit).await?;
             done(reply, timeout).map(drop)
@@ -99,7 +105,8 @@ impl ProcessManager for Own {
         Box::pin(async move {
             match self.status().await {
                 Err(Error::NoSupervisor { source, .. }) if is_gone(&source) => {}
-                // One that is slow holds its lock: a second would end at once.
+                // A supervisor that is merely slow still holds its lock, so a second one would exit
+                // immediately.
                 Ok(_) => {
                     self.renew().await;
                     return Ok(None);
@@ -147,7 +154,7 @@ impl ProcessManager for Own {
 }
 
 impl Own {
-    /// With the settings that the supervisor reads from the same configuration.
+    /// `settings` must come from the same configuration that the supervisor reads.
     pub fn new(settings: Settings, port: u16, commands: Vec<Vec<OsString>>) -> Self {
         Self {
             settings,
@@ -160,8 +167,11 @@ impl Own {
         }
     }
 
-    /// Once in a daemon's life: it may have come with a package update. A supervisor that does not know the word stays as
-    /// it is.
+    /// Asks the supervisor to re-execute itself if its binary was replaced.
+    ///
+    /// This is done once per daemon start, because the daemon may have been started by a package
+    /// upgrade. The request is repeated if a stop is in progress. An older supervisor that does not
+    /// know the request keeps running unchanged.
     async fn renew(&self) {
         if self.renewed.load(Ordering::Relaxed) {
             return;
@@ -187,13 +197,14 @@ impl Own {
         Ok(self.call(&Request::Status, STATUS_LIMIT).await?.status)
     }
 
-    /// Finds the supervisor, or starts one that outlives this process. Its database is not touched.
+    /// Returns the supervisor's status, after spawning one if none responds. The supervisor
+    /// outlives the daemon, and a running database is not affected.
     pub async fn ensure_supervisor(&self) -> Result<Status, Error> {
         let _making = self.making.lock().await;
         if let Ok(status) = self.status().await {
             return Ok(status);
         }
-        // Before the supervisor starts what is installed: a stranger on the port is named, not fought.
+        // A new supervisor starts the database, so first check that no other process has its port.
         let end = Instant::now() + ENDING_LIMIT;
         loop {
             match self.refuse_stranger().await {
@@ -215,6 +226,8 @@ impl Own {
         }
     }
 
+    /// Fails if the database's port is held by a process that is neither the database nor in the
+    /// session of a recent one.
     async fn refuse_stranger(&self) -> Result<(), Error> {
         let port = self.port;
         let note = self.note().await?;
@@ -272,7 +285,7 @@ impl Own {
             .stdout(stdout)
             .stderr(stderr)
             .kill_on_drop(false);
-        // Dropped, not awaited: the runtime reaps it if it ends before this process does.
+        // The child is not awaited. Tokio reaps it if it exits before the daemon does.
         command
             .spawn()
             .map(drop)
@@ -289,7 +302,7 @@ impl Own {
     }
 }
 
-/// `timeout`: how long a stop was given.
+/// Converts a reply to a result. `timeout` is the stop timeout to report in the error.
 fn done(reply: Reply, timeout: Duration) -> Result<Status, Error> {
     match reply.outcome {
         Outcome::Done => Ok(reply.status),
@@ -299,7 +312,7 @@ fn done(reply: Reply, timeout: Duration) -> Result<Status, Error> {
     }
 }
 
-/// Nobody listens, as opposed to somebody who takes long.
+/// Whether the error shows that no supervisor is listening, as opposed to one being slow.
 fn is_gone(error: &io::Error) -> bool {
     matches!(
         error.kind(),

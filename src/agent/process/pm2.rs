@@ -1,5 +1,7 @@
-//! A database that PM2 keeps. Its program is asked as the user whose PM2 it is, and only while that PM2 runs: it would
-//! else start one, and with it all that was saved there.
+//! The PM2 backend of `ExternalManager`.
+//!
+//! It runs `pm2` as the user who owns the PM2 daemon, and only while that daemon is running.
+//! Otherwise `pm2` would start a new daemon, along with every process saved there.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -14,24 +16,26 @@ use super::{Error, proc};
 use crate::agent::files;
 use crate::agent::session::{self, Owner, ResourceLimits};
 
-/// Its program takes a good part of a second of a processor: between two questions the kernel is asked instead.
+/// Running `pm2` costs a large fraction of a CPU second, so its status is cached for a long time.
+/// In between, the process is checked through `/proc`.
 const LOOK_AGE_MAX: Duration = Duration::from_secs(600);
-/// The database's own save may take as long.
+/// The shortest safe `kill_timeout`. The database may need this long to save its data.
 const STOP_LEAST_MS: u64 = 300_000;
 
 pub struct Pm2 {
     name: String,
-    /// Its `PM2_HOME`.
+    /// The `PM2_HOME` directory.
     home: PathBuf,
 }
 
-/// The PM2 that runs, and how its program is started.
+/// A running PM2 daemon, with the user and `PATH` to run `pm2` with.
 struct Running {
     pid: u32,
     owner: Owner,
     path: String,
 }
 
+/// One entry in the output of `pm2 jlist`.
 #[derive(Debug, Deserialize)]
 struct Listed {
     name: String,
@@ -44,7 +48,7 @@ struct Settings {
     status: String,
     #[serde(default = "yes")]
     autorestart: bool,
-    /// Also a list of directories.
+    /// A boolean or a list of directories.
     #[serde(default)]
     watch: serde_json::Value,
     kill_timeout: Option<u64>,
@@ -100,7 +104,7 @@ impl Pm2 {
     }
 
     fn read(&self, said: &str) -> Result<Seen, Error> {
-        // It may have remarks before the list.
+        // PM2 may print notices before the JSON.
         let list = said.find("[{").or_else(|| said.find("[]"));
         let list = list.and_then(|at| said.get(at..)).unwrap_or_default();
         let all: Vec<Listed> = serde_json::from_str(list.trim())
@@ -125,7 +129,7 @@ impl Listed {
         } = self.pm2_env;
         let state = match status.as_str() {
             "waiting restart" => State::Waits,
-            // It could not start the program, and says this for ever.
+            // PM2 reports this indefinitely after it failed to execute the binary.
             "online" if self.pid.is_none() => State::Waits,
             "stopped" => State::Stopped,
             "errored" => State::GaveUp,
@@ -164,7 +168,7 @@ impl Listed {
     }
 }
 
-/// `None`: no PM2 runs there. Blocking.
+/// Finds the PM2 daemon for `home`, or returns `None` if none is running. Blocking.
 fn running(home: &Path) -> Option<Running> {
     let file = home.join("pm2.pid");
     let pid = std::fs::read_to_string(&file).ok()?.trim().parse().ok()?;
@@ -172,7 +176,8 @@ fn running(home: &Path) -> Option<Running> {
         return None;
     }
     let (owner, _) = proc::rights(pid)?;
-    // Who may write there could else have its program run as root.
+    // Without this check, a user who can write the PID file could name a root process and have
+    // their own program run as root.
     if std::fs::metadata(&file).ok()?.uid() != owner.user {
         return None;
     }
@@ -180,7 +185,7 @@ fn running(home: &Path) -> Option<Running> {
     Some(Running { pid, owner, path })
 }
 
-/// Its process names itself `PM2 v5.3.0: God Daemon (/srv/.pm2)`.
+/// Recognizes the PM2 daemon by its process title, such as `PM2 v5.3.0: God Daemon (/srv/.pm2)`.
 pub fn is_pm2(pid: u32) -> bool {
     let words = proc::command_line(pid).unwrap_or_default();
     words
@@ -231,8 +236,8 @@ impl Unit for Pm2 {
         LOOK_AGE_MAX
     }
 
-    /// A database whose PM2 has died writes into a pipe that nobody reads; Aegis then says that it is healthy, and drops
-    /// what clients write.
+    /// Warns if the database's PM2 daemon has died. The database's output then goes to a pipe
+    /// without a reader, and in that state Aegis reports itself as healthy but drops client writes.
     fn lost(&self, pid: u32) -> Option<String> {
         let mut above = std::iter::successors(proc::parent(pid), |next| proc::parent(*next));
         let orphaned = !above.any(is_pm2);

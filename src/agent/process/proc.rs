@@ -1,4 +1,5 @@
-//! What the kernel says of processes and sockets (`/proc`). Read-only. Whose a process is, is judged elsewhere.
+//! Reads information about processes and TCP sockets from `/proc`. All functions are read-only and
+//! blocking.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -9,27 +10,27 @@ use super::idle;
 use crate::agent::install::Install;
 use crate::agent::session::Owner;
 
-/// No process has so many above it.
+/// Limits the walk up a process's ancestors. No real process tree is this deep.
 const DEPTH_MAX: usize = 64;
 
-/// When the process started, in clock ticks since boot: with the pid, one life of one process.
-/// `None`: there is no such process, or it has ended and only waits to be reaped.
+/// Returns the process's start time in clock ticks since boot, which identifies it together with
+/// the PID. Returns `None` if the process does not exist or is a zombie.
 pub fn start_ticks(pid: u32) -> Option<u64> {
     let stat = Stat::read(pid)?;
     (!stat.ended).then_some(stat.start_ticks)
 }
 
-/// As `start_ticks`, also for a child of ours that has ended and was not reaped yet.
+/// Like `start_ticks`, but also works for a child that has exited and has not been reaped.
 pub fn start_ticks_also_when_ended(pid: u32) -> Option<u64> {
     Stat::read(pid).map(|stat| stat.start_ticks)
 }
 
-/// The session that the process belongs to, named by the pid of the process that began it.
+/// Returns the process's session ID, which is the PID of the session leader.
 pub fn session(pid: u32) -> Option<u32> {
     Stat::read(pid).map(|stat| stat.session)
 }
 
-/// `None` for the first process, and for one that is gone.
+/// Returns the parent's PID, or `None` for PID 1 and for a process that no longer exists.
 pub fn parent(pid: u32) -> Option<u32> {
     let parent = Stat::read(pid)?.parent;
     (parent != 0).then_some(parent)
@@ -47,12 +48,13 @@ impl Stat {
         Self::parse(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)
     }
 
-    /// proc_pid_stat(5); the name in parentheses may itself hold blanks and parentheses.
+    /// Parses the format of proc_pid_stat(5). The command name in parentheses can itself contain
+    /// spaces and parentheses.
     fn parse(text: &str) -> Option<Self> {
         let (_, rest) = text.rsplit_once(')')?;
         let mut fields = rest.split_ascii_whitespace();
         let ended = matches!(fields.next()?, "Z" | "X" | "x");
-        // Fields 4 (ppid), 6 (session) and 22 (starttime); the state just taken is field 3.
+        // Fields 4 (ppid), 6 (session) and 22 (starttime). The state above is field 3.
         let parent = fields.next()?.parse().ok()?;
         let session = fields.nth(1)?.parse().ok()?;
         let start_ticks = fields.nth(15)?.parse().ok()?;
@@ -65,12 +67,13 @@ impl Stat {
     }
 }
 
-/// The very file that the process executes, also when its path names another one by now.
+/// Opens the file that the process is executing, even if its path now refers to another file.
 pub fn open_executable(pid: u32) -> io::Result<File> {
     File::open(format!("/proc/{pid}/exe"))
 }
 
-/// The path that the executable had; the kernel's mark for a replaced or removed file is cut off.
+/// Returns the path of the process's executable, without the ` (deleted)` suffix that the kernel
+/// adds once the file is replaced or removed.
 pub fn executable_path(pid: u32) -> Option<PathBuf> {
     use std::ffi::OsStr;
     use std::os::unix::ffi::OsStrExt;
@@ -80,12 +83,12 @@ pub fn executable_path(pid: u32) -> Option<PathBuf> {
     Some(PathBuf::from(OsStr::from_bytes(bytes)))
 }
 
-/// The program's arguments, its own name first.
+/// Returns the process's arguments, starting with the program name.
 pub fn command_line(pid: u32) -> Option<Vec<String>> {
     texts(&format!("/proc/{pid}/cmdline"))
 }
 
-/// What the process was started with, as it was then.
+/// Returns the environment that the process was started with.
 pub fn environment(pid: u32) -> Option<BTreeMap<String, String>> {
     let pairs = texts(&format!("/proc/{pid}/environ"))?;
     let pairs = pairs.iter().filter_map(|pair| pair.split_once('='));
@@ -107,10 +110,11 @@ fn texts(path: &str) -> Option<Vec<String>> {
     )
 }
 
-/// The control group, as in `/system.slice/aegis.service`.
+/// Returns the process's control group, such as `/system.slice/aegis.service`.
 pub fn control_group(pid: u32) -> Option<String> {
     let text = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
-    // Version 2 has one line, `0::`; version 1 names systemd's own hierarchy. Where there are both, one is at its root.
+    // cgroup v2 has a single `0::` line, and v1 has a named systemd hierarchy. If both are present,
+    // one of them is just `/`, so the longer path is the right one.
     let lines = text
         .lines()
         .filter(|line| line.starts_with("0::/") || line.contains(":name=systemd:"));
@@ -118,7 +122,7 @@ pub fn control_group(pid: u32) -> Option<String> {
     groups.max_by_key(|group| group.len()).map(str::to_owned)
 }
 
-/// User, group and all groups of a process, and how many files it may open.
+/// Returns the process's user and groups, and its soft limit on open files.
 pub fn rights(pid: u32) -> Option<(Owner, Option<u64>)> {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let numbers = |name: &str| -> Option<Vec<u32>> {
@@ -127,7 +131,7 @@ pub fn rights(pid: u32) -> Option<(Owner, Option<u64>)> {
         words.map(|word| word.parse().ok()).collect()
     };
     let owner = Owner {
-        // Real, effective, saved and for files.
+        // The columns are the real, effective, saved and file system IDs.
         user: *numbers("Uid:")?.get(1)?,
         group: *numbers("Gid:")?.get(1)?,
         groups: numbers("Groups:")?,
@@ -140,8 +144,8 @@ pub fn rights(pid: u32) -> Option<(Owner, Option<u64>)> {
     Some((owner, open_files.parse().ok()))
 }
 
-/// One of `programs` as it runs in `pid`, or in what that process started: a unit may start a script that starts the
-/// database.
+/// Returns `pid` or one of its descendants, whichever is executing one of `programs`. Descendants
+/// count because a unit may start the database through a wrapper script.
 pub fn running_below(pid: u32, programs: &[PathBuf]) -> Option<u32> {
     let runs = |pid: u32| executable_path(pid).is_some_and(|path| programs.contains(&path));
     if runs(pid) {
@@ -155,7 +159,8 @@ pub fn running_below(pid: u32, programs: &[PathBuf]) -> Option<u32> {
     all.find(|child| runs(*child) && descends(*child))
 }
 
-/// The process that runs what is installed; of several the one that listens on `port`.
+/// Finds the process that runs the installed binary. If there are several, returns the one that
+/// listens on `port`.
 pub fn serving(install: &Install, port: u16) -> Option<u32> {
     let programs = install.may_run_as();
     let runs = |pid: &u32| executable_path(*pid).is_some_and(|path| programs.contains(&path));
@@ -173,26 +178,29 @@ pub fn serving(install: &Install, port: u16) -> Option<u32> {
     }
 }
 
-/// Every process of this host that is not gone while we look. Not those of containers, whose paths mean other files; but
-/// those of services that systemd keeps apart, whose mounts are their own: our daemon is one.
+/// Lists the processes in this PID namespace.
+///
+/// Processes in containers are excluded, because their paths refer to different files. The mount
+/// namespace is not compared, because sandboxed systemd services, including this daemon, have their
+/// own.
 pub fn processes() -> io::Result<Vec<u32>> {
     let place = |pid: &str| fs::read_link(format!("/proc/{pid}/ns/pid")).ok();
     let ours = place("self");
     let entries = fs::read_dir("/proc")?;
     let names = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
     let here = names.filter(|pid| {
-        // Whoever may not look into it cannot tell, and sees it all the same.
+        // If this user may not read the namespace link, include the process.
         let theirs = place(pid);
         theirs.is_none() || theirs == ours
     });
     Ok(here.filter_map(|name| name.parse().ok()).collect())
 }
 
-/// Who listens on a TCP port of this host.
+/// The sockets that listen on a local TCP port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Listening {
     pub sockets: usize,
-    /// The first process found that holds one; `None` too when we may not look into it.
+    /// The first process found that holds one of them. Also `None` if this user may not inspect it.
     pub pid: Option<u32>,
 }
 
@@ -212,7 +220,8 @@ pub fn listening(port: u16) -> io::Result<Listening> {
     })
 }
 
-/// Where a process listens, if that is another port than this. `None` also while it listens nowhere yet.
+/// Returns the port on which the process listens instead of `port`. Returns `None` if it listens on
+/// `port`, or on no port yet.
 pub fn listens_elsewhere(pid: u32, port: u16) -> Option<u16> {
     let mut listening = sockets().ok()?;
     listening.retain(|socket| socket.state == State::Listen);
@@ -223,7 +232,7 @@ pub fn listens_elsewhere(pid: u32, port: u16) -> Option<u16> {
         let inodes: Vec<u64> = sockets.iter().map(|socket| socket.inode).collect();
         held(pid, &inodes) > 0
     };
-    // Mostly it is there, or nowhere yet, and one look tells.
+    // The common cases, which avoid scanning the descriptors once per socket.
     if holds(&there) || !holds(&others) {
         return None;
     }
@@ -231,8 +240,8 @@ pub fn listens_elsewhere(pid: u32, port: u16) -> Option<u16> {
     own.map(|socket| socket.local.port)
 }
 
-/// Established connections whose end on this host is `port`, on which something is under way, and whose other end
-/// `own` does not hold: what a drained database still serves for others.
+/// Counts the established connections to local port `port` that are not idle and whose client is
+/// not process `own_pid`. These are the requests that a drained database is still serving.
 pub fn connections(port: u16, own: u32) -> io::Result<usize> {
     let mut established = sockets()?;
     established.retain(|socket| socket.state == State::Established);
@@ -240,7 +249,7 @@ pub fn connections(port: u16, own: u32) -> io::Result<usize> {
     let clients: BTreeMap<(&End, &End), u64> = far_ends
         .map(|end| ((&end.remote, &end.local), end.inode))
         .collect();
-    // A kernel that cannot tell leaves each of them a reason to wait.
+    // Without socket diagnostics, every connection counts as active.
     let idle = idle::idle(port).unwrap_or_default();
     let is_served = |end: &&Socket| end.local.port == port && !idle.contains(&end.inode);
     let served = established.iter().filter(is_served);
@@ -254,7 +263,7 @@ pub fn connections(port: u16, own: u32) -> io::Result<usize> {
     Ok(served.len() - ours)
 }
 
-/// `::ffff:0:0/96`, whose words the kernel prints in the machine's order.
+/// The prefix `::ffff:0:0/96`. The kernel prints each 32-bit word in native byte order.
 #[cfg(target_endian = "little")]
 const IPV4_MAPPED: &str = "0000000000000000FFFF0000";
 #[cfg(target_endian = "big")]
@@ -269,7 +278,8 @@ enum State {
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct End {
-    /// In the kernel's digits; an IPv4 address in IPv6 clothes is written as what it is.
+    /// In the kernel's hexadecimal notation. An IPv4-mapped IPv6 address is reduced to its IPv4
+    /// form.
     address: String,
     port: u16,
 }
@@ -307,7 +317,8 @@ impl End {
 }
 
 impl Socket {
-    /// `sl local_address rem_address st tx:rx tr:tm->when retrnsmt uid timeout inode …` (proc_net_tcp)
+    /// Parses a line of `/proc/net/tcp`: `sl local_address rem_address st tx:rx tr:tm->when
+    /// retrnsmt uid timeout inode …`.
     fn parse(line: &str) -> Option<Self> {
         let mut fields = line.split_ascii_whitespace();
         let local = End::parse(fields.nth(1)?)?;
@@ -330,8 +341,8 @@ fn holder(inodes: &[u64]) -> io::Result<Option<u32>> {
     Ok(processes()?.into_iter().find(|pid| held(*pid, inodes) > 0))
 }
 
-/// How many of the sockets the process holds. One that has ended, or that we may not look into, holds
-/// nothing we can name.
+/// Counts how many of the sockets the process has open. Returns 0 if it has exited or this user may
+/// not inspect it.
 fn held(pid: u32, inodes: &[u64]) -> usize {
     let Ok(entries) = fs::read_dir(Path::new("/proc").join(pid.to_string()).join("fd")) else {
         return 0;
@@ -370,7 +381,8 @@ mod tests {
         assert!(Stat::parse("42 (x").is_none());
     }
 
-    /// As systemd starts our own daemon: it was not found, and `doctor` called its ports taken.
+    /// systemd runs the daemon in its own mount namespace. If such a process were missed, `doctor`
+    /// would report the daemon's own ports as taken.
     #[test]
     fn a_service_with_mounts_of_its_own_is_found() {
         let mut unshare = std::process::Command::new("unshare");
@@ -385,7 +397,7 @@ mod tests {
         child.wait().unwrap();
         match there {
             true => assert!(found),
-            false => println!("skipped: needs leave to mount"),
+            false => println!("skipped: requires permission to create a mount namespace"),
         }
     }
 

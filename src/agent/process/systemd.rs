@@ -1,4 +1,8 @@
-//! A database that is a unit of systemd.
+//! The systemd backend of `ExternalManager`. It queries and controls the database's unit with
+//! `systemctl`.
+//!
+//! It also detects drift: changes to the unit that a restart would apply and a rollback could not
+//! undo.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,7 +13,7 @@ use tokio::process::Command;
 use super::outside::{Seen, State, Unit, run};
 use super::{Error, proc};
 
-/// The database's own save may take as long.
+/// The shortest safe `TimeoutStopSec`. The database may need this long to save its data.
 const STOP_LEAST: Duration = Duration::from_secs(300);
 const PROPERTIES: &str = "LoadState,ActiveState,SubState,MainPID,NRestarts,Restart,TimeoutStopUSec,ExecStart,Environment,EnvironmentFiles";
 
@@ -18,7 +22,7 @@ pub struct Systemd {
 }
 
 impl Systemd {
-    /// `unit` as in `aegis.service`; the ending may be left out.
+    /// Takes a unit name such as `aegis.service`. The suffix is optional.
     pub fn new(unit: &str) -> Self {
         let unit = match unit.contains('.') {
             true => unit.to_owned(),
@@ -65,7 +69,8 @@ fn systemctl() -> Command {
     command
 }
 
-/// How what would be started differs from what runs, as in "with `2` in place of `1`".
+/// Describes how the unit's command line differs from that of the running process, as in "with `2`
+/// instead of `1`".
 fn otherwise(runs: &[String], starts: &str) -> String {
     let starts: Vec<&str> = starts.split(' ').collect();
     let runs: Vec<&str> = runs.iter().flat_map(|word| word.split(' ')).collect();
@@ -83,7 +88,8 @@ fn otherwise(runs: &[String], starts: &str) -> String {
     }
 }
 
-/// What `systemctl show` printed, as far as it matters here.
+/// Derives the service status from the output of `systemctl show`, and from the command line and
+/// environment of the running process.
 fn seen(
     unit: &str,
     known: &BTreeMap<String, String>,
@@ -97,7 +103,7 @@ fn seen(
         ("inactive", _) => State::Stopped,
         _ => State::Up,
     };
-    // Ended by SIGTERM, or with status 0 after it, is a clean end to systemd.
+    // systemd treats death by SIGTERM, or exit status 0 after it, as a clean exit.
     let restarts = matches!(of("Restart"), "always" | "on-success");
     let stops_after = span(of("TimeoutStopUSec"));
     let kills = stops_after.is_some_and(|after| after < STOP_LEAST);
@@ -116,7 +122,7 @@ fn seen(
             "{unit} would restart the database {}, which a rollback cannot undo",
             otherwise(&runs, &starts)
         )),
-        // What stands in its files comes before what stands in the unit.
+        // `EnvironmentFile=` overrides `Environment=`, so a unit that has one cannot be compared.
         _ => has
             .filter(|_| of("EnvironmentFiles").is_empty())
             .map(|has| changed(&words(of("Environment")), has).join("`, `"))
@@ -138,7 +144,8 @@ fn seen(
     }
 }
 
-/// Variables of the unit that the process has not, or has otherwise. Their values may be secrets.
+/// Returns the names of the unit's variables that are missing or different in the process. The
+/// values are left out because they may be secrets.
 fn changed(wanted: &[String], has: &BTreeMap<String, String>) -> Vec<String> {
     let pairs = wanted.iter().filter_map(|word| word.split_once('='));
     let other = |(name, value): &(&str, &str)| has.get(*name).is_none_or(|has| has != value);
@@ -148,7 +155,8 @@ fn changed(wanted: &[String], has: &BTreeMap<String, String>) -> Vec<String> {
         .collect()
 }
 
-/// As systemd prints a list: words with blanks in them are quoted, with a backslash before quotes and backslashes.
+/// Splits a list that systemd printed. It quotes words that contain spaces, and escapes quotes and
+/// backslashes with a backslash.
 fn words(text: &str) -> Vec<String> {
     let (mut words, mut word, mut quoted) = (Vec::new(), String::new(), false);
     let mut letters = text.chars();
@@ -165,14 +173,17 @@ fn words(text: &str) -> Vec<String> {
     words
 }
 
-/// `{ path=/x/db ; argv[]=/x/db --port 1 ; ignore_errors=no ; … }`. Variables are put in only as it starts.
+/// Extracts the command line from an `ExecStart` property, which looks like `{ path=/x/db ;
+/// argv[]=/x/db --port 1 ; ignore_errors=no ; … }`.
+///
+/// Returns `None` if it contains variables, because systemd only expands them at start.
 fn argv(command: &str) -> Option<String> {
     let (_, rest) = command.split_once("argv[]=")?;
     let (argv, _) = rest.split_once(" ; ")?;
     (!argv.contains('$')).then(|| argv.to_owned())
 }
 
-/// As systemd prints it: `1min 30s`, `infinity`. `None`: without end.
+/// Parses a systemd time span such as `1min 30s`. Returns `None` for `infinity`.
 fn span(text: &str) -> Option<Duration> {
     let units = [
         ("us", 0.000_001),
@@ -216,9 +227,10 @@ impl Unit for Systemd {
 
     fn start(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
-            // A unit that systemd has not in memory has nothing to reset.
+            // This fails if systemd has unloaded the unit, but then there is nothing to reset.
             let _ = self.order(&["reset-failed"]).await;
-            // `start` would wait with a unit that waits for its next restart; nothing runs that this could stop.
+            // `start` would wait for a pending automatic restart. `restart` does not, and it is
+            // safe because the database is not running.
             self.order(&["restart", "--no-block"]).await
         })
     }

@@ -1,9 +1,9 @@
 //! Protects the database's data during a restart. `docs/data-safety.md` describes the behaviour.
 //!
-//! The daemon makes the decisions ([`verdict`], pure) and sequences the work ([`rehearsal`],
-//! [`restart`], [`compare`], [`replay`]). Work that needs more privileges than the daemon's sandbox grants runs
-//! in a helper process ([`helper`]): trial runs in private namespaces ([`trial`]), copies of the
-//! data directory ([`copies`]), and the listener that stores replicated writes ([`listener`]).
+//! The daemon makes the decisions (`verdict`, pure) and sequences the work (`rehearsal`, `restart`,
+//! `compare`, `replay`). Work that needs more privileges than the daemon's sandbox grants runs in a
+//! helper process (`helper`): trial runs in private namespaces (`trial`), copies of the data
+//! directory (`copies`), and the listener that stores replicated writes (`listener`).
 
 mod compare;
 mod copies;
@@ -31,7 +31,7 @@ use super::machine::{DataEffect, DataOutcome, Failure, FailureKind};
 use super::process::ProcessManager;
 use super::process::launch::{Launch, argument};
 
-/// Reads how our own supervisor would start the database now. Blocking.
+/// Reads how the built-in supervisor would start the database now. Blocking.
 pub type ConfiguredLaunch = Arc<dyn Fn() -> Option<Launch> + Send + Sync>;
 
 /// Runs the data effects of one host.

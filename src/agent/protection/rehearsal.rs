@@ -257,7 +257,7 @@ impl Protector {
             .collect()
     }
 
-    /// Our supervisor starts an old binary with the arguments that it last ran with.
+    /// The built-in supervisor starts an old binary with the arguments that it last ran with.
     async fn old_step(
         &self,
         state: &State,

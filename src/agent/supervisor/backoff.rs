@@ -1,16 +1,16 @@
-//! How long to wait before a database that ended by itself is started again, and when to raise the alarm.
-//! Time is an argument here.
+//! Exponential backoff for restarting a crashed database, and crash loop detection. The caller
+//! supplies the current time.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Quick enough that one crash is hardly noticed.
+/// Short enough that a single crash is barely noticed.
 const FIRST: Duration = Duration::from_millis(500);
-/// Slow enough that a broken database does not fill its logs.
+/// Long enough that a broken database does not fill its logs.
 const LONGEST: Duration = Duration::from_secs(30);
-/// A database that lived this long was well.
+/// A process that ran for this long resets the backoff.
 const HEALTHY_AFTER: Duration = Duration::from_secs(60);
 const ALARM_ENDS: usize = 5;
 const ALARM_WINDOW: Duration = Duration::from_secs(300);
@@ -22,7 +22,7 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// The database ended, or could not be started; the answer is how long to wait.
+    /// Records a crash or a failed start, and returns the delay before the next start.
     pub fn failed(&mut self, now: Instant, lived: Duration) -> Duration {
         if lived >= HEALTHY_AFTER {
             self.failures = 0;
@@ -38,11 +38,12 @@ impl Backoff {
         delay
     }
 
-    /// Somebody asked for a start: it is not the database's habit that decides.
+    /// Resets the delay, so that earlier crashes do not slow down an explicitly requested start.
     pub fn begin_anew(&mut self) {
         self.failures = 0;
     }
 
+    /// Whether there were five failures in the last five minutes.
     pub fn is_crash_loop(&self, now: Instant) -> bool {
         let oldest = self.ends.front();
         self.ends.len() >= ALARM_ENDS && oldest.is_some_and(|end| now - *end <= ALARM_WINDOW)

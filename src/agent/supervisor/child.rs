@@ -1,4 +1,5 @@
-//! The database's process as its parent has it: started, or found running and watched from aside.
+//! The supervisor's handle on the database process, which it either spawned or found running and
+//! adopted.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -18,28 +19,31 @@ use crate::agent::process::launch::Launch;
 use crate::agent::process::{Life, proc};
 use crate::agent::session;
 
-/// A restart after a crash waits half a second anyway.
+/// How often to check whether an adopted process has exited. A restart after a crash is delayed by
+/// half a second anyway.
 const FOUND_LOOK_INTERVAL: Duration = Duration::from_millis(100);
 const ZOMBIE_LOOK_INTERVAL: Duration = Duration::from_millis(5);
 
 pub struct Database {
     pub life: Life,
-    /// SIGTERM is sent once in a life: a second could cut the save short.
+    /// Whether SIGTERM has been sent. A second one could interrupt the database while it saves its
+    /// data.
     pub stopping: bool,
     since: Instant,
-    /// Signals through it cannot reach another process that got the pid later.
+    /// A pidfd, so that signals cannot reach a later process that reuses the PID.
     handle: OwnedFd,
-    /// Absent when it was started before this program began: by this process, which still learns its exit status, or by an
-    /// earlier supervisor.
+    /// `None` for an adopted process. It was started either by an earlier supervisor, or by this
+    /// one before it re-executed itself, in which case its exit status is still available.
     child: Option<Child>,
 }
 
 impl Database {
+    /// Spawns the database in its own session, with its output appended to `log`.
     pub async fn start(program: &Path, launch: &Launch, log: &Path) -> Result<Self, Error> {
         let failed = |doing| at(doing, program);
         let path = log.to_owned();
         let log = files::off_runtime(move || log::open(&path)).await?;
-        // The system has one answer for a missing program and for a missing directory.
+        // `spawn` returns the same error for a missing binary and a missing directory.
         let there = tokio::fs::metadata(&launch.working_dir).await;
         there.map_err(at("enter the working directory", &launch.working_dir))?;
         let mut command = Command::new(program);
@@ -59,7 +63,8 @@ impl Database {
         Self::of_child(child).map_err(failed("watch"))
     }
 
-    /// A child that nobody has waited for keeps its pid and its start time, dead or alive.
+    /// Wraps a spawned child. Its PID and start time remain readable until it is reaped, even if it
+    /// has already exited.
     fn of_child(child: Child) -> io::Result<Self> {
         let pid = child.id().ok_or(io::ErrorKind::NotFound)?;
         let start_ticks = proc::start_ticks_also_when_ended(pid).ok_or(io::ErrorKind::NotFound)?;
@@ -68,10 +73,10 @@ impl Database {
         Ok(database)
     }
 
-    /// A database that runs already.
+    /// Adopts a database that is already running.
     pub fn watch(life: Life) -> io::Result<Self> {
         let database = Self::with_handle(life)?;
-        // The handle is of this life only if the pid was not used again before it was opened.
+        // The PID may have been reused before the pidfd was opened.
         if life.is_running() {
             Ok(database)
         } else {
@@ -89,12 +94,12 @@ impl Database {
         })
     }
 
-    /// Waits for its end. May be dropped and called again.
+    /// Waits for the process to exit. Cancel safe.
     pub async fn ended(&mut self) -> Exit {
         let status = match &mut self.child {
             Some(child) => child.wait().await.ok(),
             None => {
-                // Nobody is told; who found it running has to look.
+                // There is no exit notification for an adopted process, so poll.
                 while self.life.is_running() {
                     tokio::time::sleep(FOUND_LOOK_INTERVAL).await;
                 }
@@ -110,12 +115,12 @@ impl Database {
         }
     }
 
-    /// Since its start, or since it was found.
+    /// Returns the time since the process was started or adopted.
     pub fn lived(&self) -> Duration {
         Instant::now() - self.since
     }
 
-    /// One SIGTERM in a life.
+    /// Sends SIGTERM, at most once per process.
     pub fn terminate(&mut self) -> io::Result<()> {
         if !self.stopping {
             self.signal(Signal::TERM)?;
@@ -130,15 +135,18 @@ impl Database {
 
     fn signal(&self, signal: Signal) -> io::Result<()> {
         match pidfd_send_signal(&self.handle, signal) {
-            // It has ended meanwhile, which is what every signal of ours wants.
+            // The process has already exited, which is what the signal was for.
             Ok(()) | Err(rustix::io::Errno::SRCH) => Ok(()),
             Err(errno) => Err(errno.into()),
         }
     }
 }
 
-/// Of a child that this process started before it became a newer program; no other has one to give. A child is a zombie
-/// before its last thread has ended, and only then can be waited for.
+/// Reaps a child that this process spawned before it re-executed itself. Returns `None` for any
+/// other process.
+///
+/// This polls because a process shows as a zombie before its last thread has exited, and cannot be
+/// reaped until then.
 async fn reaped(pid: u32) -> Option<ExitStatus> {
     let pid = i32::try_from(pid).ok().and_then(Pid::from_raw)?;
     loop {

@@ -1,4 +1,5 @@
-//! The supervisor's one loop: what is desired, what runs, and what is done about the difference.
+//! The supervisor's event loop. It handles the daemon's requests, process exits and timers, and
+//! starts or stops the database to match the desired state.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -23,57 +24,62 @@ use crate::agent::process::launch::Launch;
 use crate::agent::process::{Life, proc};
 use crate::base::digest::Digest;
 
-/// A log may outgrow its bound by what the database writes in this time.
+/// The log can exceed its size limit by whatever the database writes in this interval.
 const LOG_LOOK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The daemon asks several times a second.
+/// How long to cache the comparison with the configuration. The daemon requests the status several
+/// times a second.
 const COMPARED_FOR: Duration = Duration::from_secs(1);
 
-/// Reads the host's configuration anew. Blocking.
+/// Reloads the supervisor's settings from the host's configuration file. Blocking.
 pub type Read = Arc<dyn Fn() -> Result<Settings, String> + Send + Sync>;
 
 /// A binary that may be started.
 struct Program {
     path: PathBuf,
     digest: Digest,
-    /// Why it is not the installed one.
+    /// Set if this is a fallback to the last good binary. Explains why the installed one was not
+    /// used.
     instead: Option<String>,
 }
 
+/// The state of the supervisor's event loop.
 pub struct Keeper {
     settings: Settings,
     read: Read,
-    /// As a supervisor after this one is to find it.
+    /// The persistent state, from which the next supervisor resumes.
     note: Note,
     notebook: Notebook,
     digests: Arc<Digests>,
     database: Option<Database>,
-    /// What the last start command expected: it may run also when the list does not name it.
+    /// The digest in the last start request. That binary may run even if the allowlist does not
+    /// include it.
     expected: Option<Digest>,
     backoff: Backoff,
     start_at: Option<Instant>,
     restarts: u64,
     last_exit: Option<Exit>,
     problem: Option<String>,
-    /// Why the log is not rotated, said once.
+    /// The last log rotation error, kept so that it is logged only once.
     log_problem: Option<String>,
-    /// What is configured, when that was last looked at.
+    /// The cached comparison with the configuration, and when it was made.
     configured: Option<(Instant, Configured)>,
-    /// Who waits for the database's end, and until when.
+    /// Stop requests that are waiting for the database to exit, with their deadlines.
     stops: Vec<(Instant, oneshot::Sender<Reply>)>,
-    /// As which program this process is to go on.
+    /// A newer aegis-updates binary to re-execute. Setting it ends the loop.
     newer: Option<PathBuf>,
 }
 
 impl Keeper {
-    /// Goes on from what an earlier supervisor left. An error: nobody can tell whether a database runs.
+    /// Resumes from the previous supervisor's state and adopts a running database. Fails if it
+    /// cannot determine whether a database is running.
     pub async fn begin(settings: Settings, read: Read) -> Result<Self, Error> {
         let asked = settings.clone();
         let mut note = files::off_runtime(move || Note::recall(&asked)).await?;
         let database = note.database.and_then(|life| Database::watch(life).ok());
         let life = database.as_ref().map(|database| database.life);
         note.set_database(life);
-        // What it was started with is all that can start it again as it was.
+        // Record how an adopted process was started, so that it can be restarted the same way.
         let found = life.filter(|life| note.started != Some(*life));
         if let Some(launch) = found.and_then(|life| Launch::of(life.pid)) {
             note.launched(None, launch, None);
@@ -107,8 +113,11 @@ impl Keeper {
         })
     }
 
-    /// Whatever fails is said, and tried again: nothing ends it but `told`, once the database has stopped, which the next
-    /// supervisor starts at once, and a newer program, which it gives.
+    /// Runs the loop. Failures are logged and retried, so it ends in only two ways:
+    ///
+    /// - `shutdown` completes. The database is stopped first, but the desired state is unchanged,
+    ///   so the next supervisor starts it immediately.
+    /// - A newer aegis-updates binary is found. Its path is returned.
     pub async fn run(
         mut self,
         mut inbox: mpsc::Receiver<Command>,
@@ -227,7 +236,7 @@ impl Keeper {
             tracing::error!(%error, "failed to send SIGTERM to the database");
         }
         let timeout = Duration::from_millis(timeout_ms);
-        // A timeout beyond what the clock can hold is no timeout; a year serves as well.
+        // If the deadline would overflow, use one year as "no timeout".
         let end = Instant::now().checked_add(timeout);
         let end = end.unwrap_or_else(|| Instant::now() + Duration::from_secs(365 * 86_400));
         self.stops.push((end, reply));
@@ -246,13 +255,14 @@ impl Keeper {
         let now = Instant::now();
         let delay = match self.note.desired {
             Desired::Down => self.settings.back_after,
-            // Ended as asked, and wanted again meanwhile: that is no crash.
+            // The exit was requested, and a start request has arrived since. This is not a crash.
             Desired::Up if asked => Duration::ZERO,
             Desired::Up => self.backoff.failed(now, lived),
         };
         self.start_at = Some(now + delay);
     }
 
+    /// Fails the stop requests that have timed out, and starts the database if its restart is due.
     async fn on_time(&mut self) {
         let now = Instant::now();
         let (late, waiting) = std::mem::take(&mut self.stops)
@@ -281,7 +291,8 @@ impl Keeper {
         }
     }
 
-    /// Starts what may run; where nothing may, it looks again later. `with`: somebody asked for it.
+    /// Starts an allowed binary, and schedules a retry on failure. `with` is `Some` if the daemon
+    /// requested the start, and `None` for an automatic one.
     async fn start(&mut self, with: Option<With>) -> Outcome {
         self.start_at = None;
         self.rotate_log().await;
@@ -306,8 +317,11 @@ impl Keeper {
         outcome
     }
 
-    /// Asked for by the daemon: exactly what it expects. Otherwise that, or what it once allowed; and where something else
-    /// was installed, after a package update for example, the last good binary from among the backups.
+    /// Chooses the binary to start.
+    ///
+    /// A start that the daemon requested uses exactly the expected binary. An automatic start also
+    /// accepts any binary on the allowlist. If a different one has been installed, for example by a
+    /// package upgrade, it falls back to the last good binary among the backups.
     async fn permitted(&self, asked: bool) -> Result<Program, String> {
         let (digests, settings) = (Arc::clone(&self.digests), self.settings.clone());
         let expected = self.expected;
@@ -361,6 +375,8 @@ impl Keeper {
         looked.await
     }
 
+    /// Chooses the launch settings. A plan's start reloads the configuration. A rollback or an
+    /// automatic restart reuses the binary's earlier settings, if they are known.
     async fn launch(&mut self, digest: &Digest, with: Option<With>) -> Launch {
         let before = match with {
             Some(With::Configured { .. }) => None,
@@ -378,7 +394,7 @@ impl Keeper {
             }
         }
         let mut launch = self.settings.launch();
-        // Never fewer than the process had that is replaced.
+        // Never lower the open file limit below that of the previous process.
         let before = self.note.newest_launch();
         let before = before.and_then(|before| before.limits.open_files);
         launch.limits.open_files = launch.limits.open_files.max(before);
@@ -398,7 +414,8 @@ impl Keeper {
         let runs = files::off_runtime(move || {
             proc::open_executable(pid).and_then(|file| digests.of_file(&file))
         });
-        // A file swapped between the check and the start is running now, and must not.
+        // If the file was replaced between the check and the start, an unverified binary is
+        // running.
         if let Ok(runs) = runs.await
             && runs != program.digest
         {
@@ -446,7 +463,7 @@ impl Keeper {
     }
 
     fn answer(&self, reply: oneshot::Sender<Reply>, outcome: Outcome) {
-        // Whoever asked may be gone; the act is done all the same.
+        // The client may have disconnected. The request has taken effect regardless.
         let _ = reply.send(Reply {
             outcome,
             status: self.status(),

@@ -1,4 +1,5 @@
-//! The database's log files. It writes into a file and never into a pipe, whose reader could be gone.
+//! Opens, rotates and reads the database's log files. The database writes directly to a file,
+//! because a pipe would break if its reader exited.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read as _, Seek as _, SeekFrom};
@@ -9,13 +10,16 @@ use rustix::fs::{Mode, OFlags};
 use crate::agent::files::{Error, at};
 
 const NOWHERE: &str = "/dev/null";
-/// A thousand usual lines, and little enough for one message between members.
+/// The most that `tail` reads. It holds about a thousand typical lines and fits in one message
+/// between members.
 const TAIL_MAX: u64 = 256 * 1024;
 
-/// For a process's output: each write lands at the end, also after the file was emptied. Who cannot have a log
-/// runs without one: nobody is helped by a database that is down as well.
+/// Opens a log in append mode, so that writes go to the end even after the file is truncated.
+///
+/// Falls back to `/dev/null`, because running without a log is better than leaving the database
+/// down.
 pub fn open(path: &Path) -> Result<File, Error> {
-    // Else that fails, and is told here.
+    // If this fails, so does the open below, which reports the error.
     let _ = path.parent().map(fs::create_dir_all);
     let log = OpenOptions::new().create(true).append(true).open(path);
     log.or_else(|error| {
@@ -25,8 +29,11 @@ pub fn open(path: &Path) -> Result<File, Error> {
     .map_err(at("open", NOWHERE.as_ref()))
 }
 
-/// Empties a log that has grown beyond `size_max` after copying it to `.1`, the older ones moving up. The
-/// database keeps its descriptor; what it writes between copy and emptying is lost, a line or two.
+/// Rotates the log if it exceeds `size_max`, and returns whether it did.
+///
+/// Older logs are renumbered, and the current one is copied to `.1` and truncated, so the database
+/// keeps its file descriptor. A line or two written between the copy and the truncation can be
+/// lost.
 pub fn rotate(path: &Path, size_max: u64, kept: u32) -> Result<bool, Error> {
     let Ok(metadata) = fs::metadata(path) else {
         return Ok(false);
@@ -48,7 +55,8 @@ pub fn rotate(path: &Path, size_max: u64, kept: u32) -> Result<bool, Error> {
     } else {
         Ok(0)
     };
-    // Emptied even if there was no room for the copy: a full disk would stop the database itself.
+    // Truncate even if there was no space for the copy, because a full disk would stop the
+    // database.
     OpenOptions::new()
         .write(true)
         .open(path)
@@ -57,8 +65,10 @@ pub fn rotate(path: &Path, size_max: u64, kept: u32) -> Result<bool, Error> {
     copied.map(|_| true)
 }
 
-/// Its last lines, so many at most. The database may write to this directory, so no link is followed to a file that only
-/// the daemon may read. Blocking.
+/// Returns up to `max_lines` lines from the end of the log. Blocking.
+///
+/// Symbolic links are not followed. The database's user can write to this directory, and could
+/// otherwise expose a file that only the daemon may read.
 pub fn tail(path: &Path, most: usize) -> io::Result<Vec<String>> {
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let mut file = File::from(rustix::fs::open(path, flags, Mode::empty())?);
@@ -67,7 +77,7 @@ pub fn tail(path: &Path, most: usize) -> io::Result<Vec<String>> {
     let mut bytes = Vec::new();
     file.take(TAIL_MAX).read_to_end(&mut bytes)?;
     let text = String::from_utf8_lossy(&bytes);
-    // Reading began in the middle of a line.
+    // Skip the first line if the read started in the middle of it.
     let lines: Vec<&str> = text.lines().skip(usize::from(begin > 0)).collect();
     let last = lines.iter().skip(lines.len().saturating_sub(most));
     Ok(last.map(|line| (*line).to_owned()).collect())
@@ -101,7 +111,10 @@ mod tests {
         let mut writer = open(&path).unwrap();
         for round in 0..6 {
             writeln!(writer, "round {round}").unwrap();
-            assert!(!rotate(&path, 100, 5).unwrap(), "small logs stay");
+            assert!(
+                !rotate(&path, 100, 5).unwrap(),
+                "a small log is not rotated"
+            );
             assert!(rotate(&path, 4, 5).unwrap());
         }
         writeln!(writer, "now").unwrap();
@@ -109,7 +122,7 @@ mod tests {
         assert_eq!(
             read(&path),
             "now\n",
-            "no hole of zeros where the old text was"
+            "truncation must not leave a hole of zero bytes"
         );
         for (number, round) in [(1, 5), (2, 4), (3, 3), (4, 2)] {
             assert_eq!(read(&numbered(&path, number)), format!("round {round}\n"));

@@ -1,6 +1,13 @@
-//! The supervisor of a supervised database (`run-database`): a small process that starts the
-//! database, writes down how it ended, starts it again, and outlives the daemon that started it.
-//! It knows no cluster and judges no health: alive is enough for it.
+//! The built-in supervisor (`aegis-updates run-database`), for a database that has no other process
+//! manager.
+//!
+//! The supervisor is a separate process that outlives the daemon. It starts the database, records
+//! how it exits, restarts it with a backoff and rotates its log. It knows nothing about the
+//! cluster, and it only checks that the process is alive, not that it is healthy.
+//!
+//! The daemon (`BuiltinManager`) sends the requests in `protocol` over a Unix socket (`socket`),
+//! and `event_loop` handles them. `state` is persisted so that a new supervisor can adopt a
+//! database that is still running.
 
 mod backoff;
 mod child;
@@ -44,16 +51,20 @@ pub enum Error {
     AlreadyRunning,
 }
 
-/// Runs until a signal. Unless `settings.foreground` says otherwise the database runs on, and whoever comes next finds it:
-/// nothing that ends this program may end the database. `read` gives the settings anew for each planned start.
+/// Runs the supervisor until it receives SIGTERM or SIGINT, or its data directory is removed.
+///
+/// Stopping the supervisor must not stop the database, so the database keeps running and the next
+/// supervisor adopts it. The exception is `settings.foreground`, in which a signal stops both.
+/// `load_settings` reloads the configuration for each planned start.
 pub async fn run(settings: Settings, read: Read) -> Result<(), Error> {
-    // A service manager or a shell may have made this process a leader already; that serves as well.
+    // This fails if a service manager or shell already made this process a group leader, which is
+    // good enough.
     let _ = rustix::process::setsid();
     let signals = |kind| {
         signal(kind)
             .map_err(|error| Error::Io(at("install signal handlers in", Path::new("/"))(error)))
     };
-    // Listening is what keeps a hangup from ending this process; nobody reads it.
+    // Installing a handler keeps SIGHUP from terminating the process. The stream is never read.
     let _hangup = signals(SignalKind::hangup())?;
     let mut terminate = signals(SignalKind::terminate())?;
     let mut interrupt = signals(SignalKind::interrupt())?;
@@ -89,7 +100,7 @@ pub async fn run(settings: Settings, read: Read) -> Result<(), Error> {
     if let Some(program) = newer {
         tracing::info!("re-executing the supervisor with the newly installed aegis-updates binary");
         let error = renewal::go_on_as(&program);
-        // The daemon makes another.
+        // The daemon will spawn a new supervisor.
         tracing::error!(%error, program = %program.display(), "failed to re-execute the supervisor");
     }
     tracing::info!(database_runs_on = !foreground, "supervisor exiting");
@@ -97,7 +108,8 @@ pub async fn run(settings: Settings, read: Read) -> Result<(), Error> {
     Ok(())
 }
 
-/// Until another directory, with another supervisor, may have taken its place: two would start two databases.
+/// Completes when the locked directory has been removed or replaced. A replacement could get its
+/// own supervisor, and two supervisors would start two databases.
 async fn removed(lock: &File, directory: &Path) {
     let inode = |metadata: std::io::Result<Metadata>| metadata.ok().map(|it| it.ino());
     let ours = inode(lock.metadata());
@@ -106,7 +118,7 @@ async fn removed(lock: &File, directory: &Path) {
     }
 }
 
-/// The directory itself is locked: that needs no new file, which a full disk would refuse.
+/// Locks the directory itself, because creating a lock file would fail on a full disk.
 fn lock(path: &Path) -> Result<File, Error> {
     let file = File::open(path)
         .map_err(at("open", path))

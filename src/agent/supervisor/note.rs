@@ -1,5 +1,9 @@
-//! What the supervisor writes down, so that one that starts after it goes on: the database's process, whether
-//! it is to be up, with what its binaries were started, and (written by the daemon) which of them may be.
+//! The files from which a new supervisor resumes.
+//!
+//! - `database.json` holds the database's process, the desired state and the settings that recent
+//!   binaries were started with. The supervisor writes it.
+//! - `allowed.json` is the allowlist of binaries that the supervisor may start automatically. The
+//!   daemon writes it.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -17,40 +21,48 @@ use crate::base::digest::Digest;
 use crate::base::ids::PlanId;
 
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
-/// Enough to recognise what the last few databases left running.
+/// Enough to recognize processes that the last few databases left running.
 const SESSIONS_MAX: usize = 8;
-/// The running binary, the one before it, and two that did not last.
+/// Covers the running binary, the previous one, and two that failed.
 const LAUNCHES_MAX: usize = 4;
 
+/// The supervisor's persistent state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Note {
     pub database: Option<Life>,
-    /// The last process that a supervisor started; any other was found.
+    /// The last process that a supervisor started. If `database` differs, it was adopted.
     pub started: Option<Life>,
     pub desired: Desired,
-    /// Sessions of the last few databases: their leftovers are no strangers.
+    /// The session IDs of the last few databases. A leftover process in one of them is not reported
+    /// as a foreign database.
     pub sessions: Vec<u32>,
-    /// Newest last.
+    /// How recent binaries were started, oldest first.
     launches: Vec<Launched>,
-    /// What was read before it was started last; after a reboot the database need not wait until it is read again.
+    /// The digest of the installed file at the last start. After a reboot, it saves hashing the
+    /// file again while the database is down.
     #[serde(default)]
     pub installed: Option<Known>,
+    /// The kernel's boot ID when this state was written.
     boot: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Launched {
-    /// `None`: of the database that was found running.
+    /// `None` for a database that was found running.
     digest: Option<Digest>,
     launch: Launch,
-    /// With what the same binary ran before this plan started it anew.
+    /// The last plan that restarted this binary, and the settings that it ran with before. A
+    /// rollback of that plan restores them.
     #[serde(default)]
     replaced: Option<(PlanId, Launch)>,
 }
 
 impl Note {
-    /// What an earlier supervisor left, and the database that runs, whether or not it stands there. Another
-    /// boot's note is void: a reboot starts the database. An error: nobody can tell whether one runs. Blocking.
+    /// Loads the previous supervisor's state, and finds the running database even if the state does
+    /// not list it. Blocking.
+    ///
+    /// After a reboot the recorded processes and the desired state are discarded, so the database
+    /// is started. Fails if it cannot determine whether a database is running.
     pub fn recall(settings: &Settings) -> Result<Self, Error> {
         let boot = boot_id()?;
         let left = match read::<Self>(&Self::path(&settings.data_dir)) {
@@ -89,7 +101,8 @@ impl Note {
         self.database = life;
     }
 
-    /// With what this binary ran last, as far as is known; where this plan has started it, before that.
+    /// Returns the settings that this binary last ran with, or else those of the adopted database.
+    /// If `plan` restarted the binary, returns the settings from before that plan.
     pub fn launch_of(&self, digest: &Digest, plan: Option<PlanId>) -> Option<&Launch> {
         let launched = self.launched_as(digest)?;
         let replaced = launched.replaced.as_ref();
@@ -109,12 +122,13 @@ impl Note {
         self.launches.last().map(|launched| &launched.launch)
     }
 
-    /// `plan`: which one has started it as configured; a crash or a way back has not.
+    /// Records a start. `plan` is set if a plan started the binary with the current configuration,
+    /// and is `None` after a crash or for a rollback.
     pub fn launched(&mut self, digest: Option<Digest>, launch: Launch, plan: Option<PlanId>) {
         let known = digest.and_then(|digest| self.launched_as(&digest));
         let replaced = known.and_then(|known| match (plan, &known.replaced) {
             (None, replaced) => replaced.clone(),
-            // It was tried before.
+            // The same plan is retrying, so keep the settings from before its first attempt.
             (Some(plan), Some((by, _))) if *by == plan => known.replaced.clone(),
             (Some(plan), _) => Some((plan, known.launch.clone())),
         });
@@ -132,7 +146,7 @@ impl Note {
         data_dir.join("database.json")
     }
 
-    /// Blocking.
+    /// Writes the state atomically. Blocking.
     pub fn write(&self, path: &Path) -> Result<(), Error> {
         write(path, self)
     }
@@ -143,7 +157,8 @@ struct Allowed {
     digests: Vec<Digest>,
 }
 
-/// The daemon's list of binaries that may be started without it, the best first. Blocking.
+/// Writes the allowlist: the binaries that the supervisor may start without a request from the
+/// daemon, in order of preference. Blocking.
 pub fn write_allowed(data_dir: &Path, digests: &[Digest]) -> Result<(), Error> {
     let allowed = Allowed {
         digests: digests.to_vec(),
@@ -151,14 +166,18 @@ pub fn write_allowed(data_dir: &Path, digests: &[Digest]) -> Result<(), Error> {
     write(&allowed_path(data_dir), &allowed)
 }
 
-/// `None`: no daemon ever said, and whatever is installed may run. Blocking.
+/// Reads the allowlist. Returns `None` if no daemon has written one, in which case any installed
+/// binary may run. Blocking.
 pub fn allowed(data_dir: &Path) -> Result<Option<Vec<Digest>>, Error> {
     let allowed: Option<Allowed> = read(&allowed_path(data_dir))?;
     Ok(allowed.map(|allowed| allowed.digests))
 }
 
-/// A database of which no note tells: the same program, with the same arguments or on the same port. Its arguments may
-/// have been changed since it was started, and so may the configuration.
+/// Finds a running database that the state file does not list.
+///
+/// It must run the installed binary or a backup, and either have the configured arguments or listen
+/// on the configured port. Either is enough, because the configuration may have changed since the
+/// process started.
 fn find(settings: &Settings) -> io::Result<Option<Life>> {
     let installed = settings.install().may_run_as();
     let ours = |pid: &u32| {
@@ -224,7 +243,8 @@ mod tests {
         assert_eq!(told(&Note::recall(&settings).unwrap()), new);
     }
 
-    /// A restart brings the newest settings to the program that runs already, and may have to give them up.
+    /// A restart plan applies the current configuration to the same binary, so its rollback has to
+    /// restore the earlier settings.
     #[test]
     fn what_a_plan_started_goes_back_to_the_settings_from_before_it() {
         let directory = tempfile::tempdir().unwrap();
@@ -240,7 +260,7 @@ mod tests {
         let ran = |note: &Note, plan| note.launch_of(&digest, plan).cloned();
         note.launched(None, launch("found"), None);
         note.launched(Some(digest), launch("new"), plan);
-        // It crashed, was started by its supervisor, and then tried again.
+        // The database crashes, the supervisor restarts it, and the plan retries.
         note.launched(Some(digest), launch("new"), None);
         note.launched(Some(digest), launch("new"), plan);
         assert_eq!(ran(&note, None), Some(launch("new")));

@@ -1,5 +1,7 @@
-//! The newest note on disk, as far as the disk allows. One that is full or hangs keeps nobody from looking after
-//! the database: the note is tried again until it is there.
+//! Persists the supervisor's state in a background task.
+//!
+//! A full or hung disk must not keep the supervisor from managing the database. Callers therefore
+//! wait only briefly for a write, and a failed write is retried until it succeeds.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -10,18 +12,20 @@ use tokio::time::timeout;
 use super::note::Note;
 use crate::agent::files;
 
-/// A sync on a busy disk; whoever waits for a stop or a start must not wait for one that hangs.
+/// How long a caller waits for a write. This covers a sync on a busy disk, but keeps a hung disk
+/// from blocking a stop or a start.
 const PATIENCE: Duration = Duration::from_secs(2);
 const RETRY: Duration = Duration::from_secs(1);
 
+/// A handle to the task that writes the state file.
 pub struct Notebook {
-    /// Numbered, to tell when each was tried.
+    /// The latest state, with a sequence number that lets a caller wait for its write attempt.
     newest: watch::Sender<(u64, Note)>,
     tried: watch::Receiver<u64>,
 }
 
 impl Notebook {
-    /// Writes what is so now, and goes on with what follows.
+    /// Spawns the writer task, which begins by writing `state`.
     pub fn open(data_dir: &Path, note: Note) -> Self {
         let (newest, todo) = watch::channel((0, note));
         let (done, tried) = watch::channel(0);
@@ -29,7 +33,7 @@ impl Notebook {
         Self { newest, tried }
     }
 
-    /// On disk when it returns, unless the disk is full or slow.
+    /// Writes the state. It is on disk when this returns, unless the disk is full or slow.
     pub async fn write(&mut self, note: Note) {
         let number = self.newest.borrow().0 + 1;
         self.newest.send_replace((number, note));
@@ -42,7 +46,8 @@ impl Notebook {
     }
 }
 
-/// One after the other, so that a write that hangs is not followed by another on the same file.
+/// Writes the latest state whenever it changes. Writes are sequential, so a hung write never
+/// overlaps with the next one.
 async fn keep(path: PathBuf, mut todo: watch::Receiver<(u64, Note)>, tried: watch::Sender<u64>) {
     let mut failed = false;
     loop {

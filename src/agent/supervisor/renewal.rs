@@ -1,5 +1,8 @@
-//! A supervisor outlives many daemons, and a package update brings it no new program. It becomes that by itself, as the
-//! same process: the database stays its child, and whoever watches either sees no change.
+//! Lets the supervisor switch to a newly installed aegis-updates binary.
+//!
+//! The supervisor outlives daemon restarts, so a package upgrade would otherwise never reach it. It
+//! uses `exec`, which keeps its PID: the database remains its child, and anything that monitors
+//! either process sees no change.
 
 use std::fs;
 use std::io;
@@ -8,7 +11,8 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The file from which this process was started, if another lies there now. Blocking.
+/// Returns the path that this process was started from, if a different file is now installed there.
+/// Blocking.
 pub fn installed_since() -> Option<PathBuf> {
     let program = PathBuf::from(std::env::args_os().next()?);
     let file = |path: &Path| {
@@ -19,7 +23,7 @@ pub fn installed_since() -> Option<PathBuf> {
     (program.is_absolute() && runs != lies).then_some(program)
 }
 
-/// Returns only where it cannot be done.
+/// Replaces this process with `program`, keeping the arguments. Returns only on failure.
 pub fn go_on_as(program: &Path) -> io::Error {
     let arguments = std::env::args_os().skip(1);
     Command::new(program).args(arguments).exec()

@@ -1,4 +1,5 @@
-//! What a supervisor must know, from the host's own configuration and never from the network.
+//! The supervisor's settings. They come only from the host's configuration file, never from the
+//! network.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,39 +13,43 @@ use crate::agent::process::launch::Launch;
 use crate::agent::session::{Owner, ResourceLimits};
 use crate::base::digest::Digest;
 
-/// Its environment holds secrets, so it is not printed.
+/// What the supervisor runs, and how. `Debug` omits most fields, because the environment can hold
+/// secrets.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Settings {
-    /// The updater's own data directory: control socket, pid file, list of allowed binaries.
+    /// The supervisor's own directory, for its control socket, state file and allowlist of
+    /// binaries.
     pub data_dir: PathBuf,
     pub install_path: PathBuf,
-    /// See `Install`.
+    /// The symbolic link to the directory of a multi-file release. See `Install`.
     #[serde(default)]
     pub release_link: Option<PathBuf>,
-    /// Binaries that ran here, by digest.
+    /// The directory of previous binaries, each named by its digest.
     pub backups: PathBuf,
-    /// The database's, by which one that somebody else started is known.
+    /// The database's port, used to recognize a database that the supervisor did not start.
     pub port: Option<u16>,
-    /// Without the program itself.
+    /// The arguments, without the program name.
     pub arguments: Vec<String>,
-    /// All that the database gets; nothing is inherited.
+    /// The complete environment. Nothing is inherited.
     pub environment: BTreeMap<String, String>,
     pub working_dir: PathBuf,
     pub log: PathBuf,
-    /// In bytes, for each log file.
+    /// The size limit of each log file, in bytes.
     pub log_size_max: u64,
-    /// The one being written included.
+    /// The number of log files to keep, including the current one.
     pub logs_kept: u32,
-    /// Between a stop and its start lies a moment. Who stopped a database and says no more for so long is gone, and it
-    /// comes back.
+    /// How long a stopped database stays down without a start request. A start normally follows a
+    /// stop within moments, so after this long the daemon is presumed dead and the supervisor
+    /// starts the database.
     pub back_after: Duration,
-    /// SIGKILL when a stop took longer than its timeout. A kill during the save loses data.
+    /// Sends SIGKILL if a stop times out. Killing the database while it is saving loses data.
     pub kill_after_stop_timeout: bool,
-    /// Told to end, it stops the database first. Of a container's first process, with which all others are killed.
+    /// Stops the database before exiting on a signal. This is for a container's PID 1, whose exit
+    /// kills all other processes.
     #[serde(default)]
     pub foreground: bool,
-    /// Absent: the supervisor's own user.
+    /// `None` means the supervisor's own user.
     pub owner: Option<Owner>,
     pub limits: ResourceLimits,
 }
@@ -58,7 +63,7 @@ impl fmt::Debug for Settings {
 }
 
 impl Settings {
-    /// SURFACE's defaults for a database that is started as `install_path arguments…`.
+    /// Returns the default settings for a database that is started as `install_path arguments…`.
     pub fn new(data_dir: PathBuf, install_path: PathBuf, arguments: Vec<String>) -> Self {
         Self {
             working_dir: data_dir.clone(),
@@ -84,7 +89,7 @@ impl Settings {
         Install::new(self.install_path.clone(), self.release_link.clone())
     }
 
-    /// Where a program lies that ran here before.
+    /// Returns the path at which the previous binary with this digest is stored.
     pub fn kept(&self, program: &Digest) -> PathBuf {
         let (install, name) = (self.install(), program.to_string());
         match install.releases() {
@@ -93,7 +98,7 @@ impl Settings {
         }
     }
 
-    /// As a database is started now.
+    /// Returns the launch settings as currently configured.
     pub fn launch(&self) -> Launch {
         Launch {
             arguments: self.arguments.clone(),

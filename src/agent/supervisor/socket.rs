@@ -1,4 +1,5 @@
-//! The control socket: lines of JSON in, lines of JSON out. What a request does is the keeper's work.
+//! The server and client for the supervisor's control socket, which carries one JSON message per
+//! line. The server passes each request to the event loop.
 
 use std::fs;
 use std::io;
@@ -14,21 +15,23 @@ use tokio::time::{MissedTickBehavior, interval, sleep};
 use super::wire::{Reply, Request};
 use crate::agent::files;
 
-/// No request or reply comes near this.
+/// The size limit of a message, far above any real request or reply.
 const LINE_MAX: u64 = 64 * 1024;
-/// A daemon that finds no socket makes another supervisor, which ends at the lock: within its patience this one
-/// must be found again.
+/// How often to check that the socket file still exists. A daemon that finds no socket spawns a
+/// second supervisor, which exits because of the lock. The socket must be back before the daemon
+/// stops waiting for it.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A request and where its reply goes.
+/// A request and the channel for its reply.
 pub type Command = (Request, oneshot::Sender<Reply>);
 
 pub fn path(data_dir: &Path) -> PathBuf {
     data_dir.join("supervisor.sock")
 }
 
-/// For as long as the supervisor lives. Where the socket cannot be made, on a full disk for example, or was
-/// removed, it is made again; the database is looked after meanwhile.
+/// Serves the socket until the task is aborted. If the socket is removed or cannot be created, for
+/// example on a full disk, this tries again. The event loop keeps managing the database in the
+/// meantime.
 pub async fn serve(data_dir: PathBuf, commands: mpsc::Sender<Command>) {
     let path = path(&data_dir);
     let mut failed = false;
@@ -51,7 +54,8 @@ pub async fn serve(data_dir: PathBuf, commands: mpsc::Sender<Command>) {
     }
 }
 
-/// The caller holds the supervisor's lock, so a socket that lies there is a dead supervisor's. Gives its inode.
+/// Binds the socket and returns it with its inode. The caller holds the supervisor's lock, so an
+/// existing socket file is stale and is replaced.
 fn listen(path: &Path) -> io::Result<(std::os::unix::net::UnixListener, u64)> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -63,7 +67,7 @@ fn listen(path: &Path) -> io::Result<(std::os::unix::net::UnixListener, u64)> {
     Ok((listener, fs::metadata(path)?.ino()))
 }
 
-/// Until its name leads elsewhere.
+/// Accepts connections until the socket file is removed or replaced.
 async fn accept(
     listener: &UnixListener,
     commands: &mpsc::Sender<Command>,
@@ -78,7 +82,7 @@ async fn accept(
                 Ok((stream, _)) => {
                     let commands = commands.clone();
                     tokio::spawn(async move {
-                        // The daemon on the other end may be killed at any time; it asks again.
+                        // The daemon can be killed at any time, and will then repeat its request.
                         let _ = converse(stream, &commands).await;
                     });
                 }
@@ -115,14 +119,15 @@ async fn converse(stream: UnixStream, commands: &mpsc::Sender<Command>) -> io::R
     }
 }
 
-/// `None`: the keeper has ended.
+/// Passes a request to the event loop and waits for the reply. Returns `None` if the loop has
+/// ended.
 pub async fn ask(commands: &mpsc::Sender<Command>, request: Request) -> Option<Reply> {
     let (answer, reply) = oneshot::channel();
     commands.send((request, answer)).await.ok()?;
     reply.await.ok()
 }
 
-/// One request to the supervisor of this data directory.
+/// Sends one request to the supervisor of `data_dir` and waits for the reply.
 pub async fn call(data_dir: &Path, request: &Request, limit: Duration) -> io::Result<Reply> {
     let exchange = async {
         let mut stream = UnixStream::connect(path(data_dir)).await?;

@@ -1,5 +1,8 @@
-//! The words between daemon and supervisor: one JSON object a line, over the socket in the data directory.
-//! Fields may be added, never renamed: a supervisor outlives the daemon's version that started it.
+//! The protocol between the daemon and the supervisor: one JSON object per line, over a Unix socket
+//! in the data directory.
+//!
+//! The two can be of different versions, because the supervisor outlives the daemon. Fields may be
+//! added, but their serialized names must never change.
 
 use std::time::Duration;
 
@@ -14,17 +17,21 @@ use crate::base::digest::Digest;
 #[serde(tag = "verb", rename_all = "snake_case")]
 pub enum Request {
     Status,
-    /// A daemon has begun: a supervisor whose program was replaced becomes the new one, once nothing is being stopped.
+    /// Asks the supervisor to re-execute itself if its binary was replaced. Sent when a daemon
+    /// starts, and rejected while the database is stopping.
     Renew,
-    /// The database goes down by one SIGTERM and stays down until it is asked for, or nobody asks for it.
+    /// Stops the database with a single SIGTERM. It stays down until a `Start` arrives or
+    /// `Settings::back_after` elapses.
     Stop {
         timeout_ms: u64,
     },
-    /// The database comes up and stays up; `expected` is refused when another binary is installed.
+    /// Starts the database and keeps it running. Rejected if the installed binary is not
+    /// `expected`.
     Start {
         expected: Digest,
         with: With,
-        /// What the daemon has read there: a large file on a slow disk takes minutes.
+        /// The digest that the daemon has already computed for the installed file. Hashing a large
+        /// file again on a slow disk would take minutes.
         #[serde(default)]
         installed: Option<Known>,
     },
@@ -47,9 +54,10 @@ pub struct Reply {
 #[serde(tag = "is", rename_all = "snake_case")]
 pub enum Outcome {
     Done,
-    /// The stop goes on; the database was not killed, unless the configuration says so.
+    /// The database has not exited yet. After a stop timeout it is killed only if
+    /// `Settings::kill_after_stop_timeout` is set.
     StillStopping,
-    /// Nothing was started: the installed binary is not one that may run.
+    /// Nothing was started, because the installed binary is not allowed to run.
     NotAllowed {
         why: String,
     },
@@ -58,6 +66,7 @@ pub enum Outcome {
     },
 }
 
+/// Whether the supervisor should keep the database running.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Desired {
@@ -70,43 +79,47 @@ pub struct Status {
     pub supervisor_pid: u32,
     pub desired: Desired,
     pub database: Option<Life>,
-    /// SIGTERM was sent to the process that runs.
+    /// Whether the running process has been sent SIGTERM.
     pub stopping: bool,
-    /// Starts after the first in this supervisor's life that nobody asked for.
+    /// The number of automatic restarts since this supervisor started.
     pub restarts: u64,
     pub last_exit: Option<Exit>,
-    /// Five ends in five minutes; starting goes on.
+    /// Set after five failures in five minutes. The supervisor keeps restarting the database.
     pub crash_loop: bool,
-    /// Why the database is down although it should be up, or runs another file than the installed one.
+    /// Why the database is down although it should be up, or why it runs a binary other than the
+    /// installed one.
     pub problem: Option<String>,
-    /// This supervisor's kind started the process that runs; else its settings are its own.
+    /// Whether a built-in supervisor started the running process. If not, the process has settings
+    /// that did not come from the configuration.
     pub is_ours: bool,
-    /// `None`: nobody has compared yet.
+    /// `None` until the first comparison.
     #[serde(default)]
     pub configured: Option<Configured>,
 }
 
-/// What the next planned start would bring.
+/// How the configuration compares with the running process, and so what the next planned start
+/// would change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "is", rename_all = "snake_case")]
 pub enum Configured {
+    /// The process matches the configuration.
     AsItRuns,
-    Otherwise {
-        how: String,
-    },
-    /// Somebody forgot a quote in the file.
-    Unreadable {
-        why: String,
-    },
+    /// The process differs from the configuration.
+    Otherwise { how: String },
+    /// The configuration could not be loaded, for example because of a syntax error.
+    Unreadable { why: String },
 }
 
+/// How a database process exited.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Exit {
+    /// The process that exited.
     pub life: Life,
-    /// Both absent: it was found running, and its parent, who alone could tell, is gone.
+    /// `code` and `signal` are both `None` for a process adopted from another parent, because only
+    /// the parent can read the exit status.
     pub code: Option<i32>,
     pub signal: Option<i32>,
     pub lived_ms: u64,
-    /// It had been told to stop.
+    /// Whether the supervisor had asked the process to stop.
     pub asked: bool,
 }
