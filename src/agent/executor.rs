@@ -1,5 +1,11 @@
-//! The machine's effects on this host, run one at a time. Each first looks whether it is done already, and then
-//! succeeds. Which comes next, and what follows from its outcome, is the machine's.
+//! Runs the actions (`Effect`) that the agent's state machine chooses, one at a time, on the real
+//! host.
+//!
+//! Every action is idempotent: it first checks whether its work is already done, and succeeds if
+//! so. A restarted daemon can therefore repeat the action that was in progress. The state machine
+//! in `agent::machine` decides which action comes next and what each outcome means.
+//!
+//! This file defines `Executor` and dispatches the actions. The submodules implement them by topic.
 
 mod artifacts;
 mod data;
@@ -43,7 +49,7 @@ use crate::base::duration::Millis;
 use crate::base::ids::NodeName;
 use crate::fleet::view::Sample;
 
-/// This host: its files, its database's process, and the database's own interface.
+/// Performs actions on this host's files, the database's process and the database's API.
 pub struct Executor {
     ledger: LedgerFile,
     adapter: Arc<Adapter>,
@@ -52,32 +58,35 @@ pub struct Executor {
     places: Places,
     local: Arc<Local>,
     protector: Option<Protector>,
-    /// Held as long as this daemon acts; children inherit it.
+    /// Held for as long as this daemon runs actions. Child processes inherit it.
     lock: ExecutorLock,
     digests: Arc<Digests>,
-    /// What this daemon itself verified beside the install path. Who works on those files holds it.
+    /// The prepared binary next to the install path, if this daemon has verified it. The mutex also
+    /// serializes all work on those files.
     verified: Arc<Mutex<Option<Prepared>>>,
-    /// Binaries that the ledger speaks of, and when the others were last removed.
+    /// The binaries that the ledger references, which must not be pruned.
     needed: Arc<std::sync::Mutex<BTreeSet<Digest>>>,
+    /// When unused binaries were last pruned.
     pruned: std::sync::Mutex<Option<Instant>>,
+    /// The most recent prefetch of an upcoming release.
     ahead: std::sync::Mutex<fetching::Ahead>,
 }
 
-/// Where things lie on this host.
+/// This host's paths and related settings.
 #[derive(Debug, Clone)]
 pub struct Places {
     pub install: Install,
-    /// Staged binaries, by digest.
+    /// The directory of staged binaries, named by digest.
     pub artifacts: PathBuf,
-    /// Kept binaries, by digest.
+    /// The directory of binaries saved for rollbacks, named by digest.
     pub backups: PathBuf,
-    /// The database's data; `None`: nobody said where they lie.
+    /// The database's data directory, or `None` if it is not configured.
     pub data: Option<Data>,
     /// The database's TCP port.
     pub port: u16,
-    /// How releases come here.
+    /// The settings for downloading releases.
     pub reach: Reach,
-    /// By whose word they run here.
+    /// Verifies the signatures of releases.
     pub keyring: Keyring,
 }
 
@@ -107,7 +116,7 @@ impl Executor {
         }
     }
 
-    /// With what this host's own file has to say to a plan.
+    /// Enables the hooks and checks from this host's configuration.
     pub fn heeding(self, local: Arc<Local>) -> Self {
         Self { local, ..self }
     }
@@ -120,7 +129,8 @@ impl Executor {
         }
     }
 
-    /// What a plan will ask of this host beside the swap.
+    /// Checks during staging that this host supports what the plan needs besides the swap: its
+    /// named hooks, the handover of in-flight work and a data-directory copy.
     async fn could(
         &self,
         hooks: &[NodeName],
@@ -138,6 +148,7 @@ impl Executor {
         Ok(())
     }
 
+    /// Runs one action. The token is cancelled if its result is no longer needed.
     async fn effect(&self, effect: &Effect, unwanted: &CancellationToken) -> Result<Gave, Failure> {
         match effect {
             Effect::Stage {

@@ -1,5 +1,8 @@
-//! The Aegis server, as it really answers: its health tells its version, its peers tell that it is back,
-//! and stopping it is what saves its data. Nothing that it says about leadership is used.
+//! The adapter for the Aegis server.
+//!
+//! The health endpoint reports the version, and the peers' member lists confirm that a node has
+//! rejoined. Aegis saves its data when it stops, so there is no flush request. The adapter ignores
+//! what Aegis reports about leadership.
 
 pub mod inventory;
 
@@ -20,7 +23,7 @@ use crate::access::secret::Secret;
 use crate::agent::outgoing::{Named, Trust};
 use crate::base::limits::DATABASE_BACKUP_MAX;
 
-/// What the server says when it is asked for an encrypted backup and has no key.
+/// The server's error message if an encrypted backup is requested but it has no key.
 const NO_KEY: &str = "AEGIS_ENCRYPTION_KEY environment variable not set";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,19 +31,19 @@ const NO_KEY: &str = "AEGIS_ENCRYPTION_KEY environment variable not set";
 pub struct Settings {
     /// `host:port` of the database on this host.
     pub address: String,
-    /// What it was started with as `--node-id`: the name its peers know it by.
+    /// The database's `--node-id`, by which its peers identify it.
     pub node_id: String,
-    /// `host:port` by which other hosts reach it, if that is not `address`.
+    /// The `host:port` at which other hosts reach the database, if it differs from `address`.
     pub advertised: Option<String>,
     pub timeout: Duration,
-    /// For databases that serve https: the PEM file of the certificate to trust, the database's own or its authority's.
+    /// Enables HTTPS. A PEM file with the certificate to trust: the database's own or its CA's.
     pub authority: Option<PathBuf>,
-    /// To what the certificate is made out, where that is not the host in `address`.
+    /// The name in the certificate, if it differs from the host in `address`.
     pub tls_name: Option<String>,
     pub rejoin_evidence: RejoinEvidence,
 }
 
-/// A user of the database; never shown.
+/// A database login. `Debug` hides both fields.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Credentials {
     pub username: String,
@@ -48,7 +51,7 @@ pub struct Credentials {
 }
 
 impl Credentials {
-    /// A file of two lines, user and password. Blocking.
+    /// Reads a file with two lines: the user name and the password. Blocking.
     pub fn from_file(path: &Path) -> Result<Self, Error> {
         let refused = |why: String| Error::Credentials {
             path: path.to_owned(),
@@ -75,6 +78,7 @@ impl fmt::Debug for Credentials {
     }
 }
 
+/// A client for the local Aegis server and its peers.
 #[derive(Debug)]
 pub struct Aegis {
     settings: Settings,
@@ -82,7 +86,7 @@ pub struct Aegis {
     scheme: &'static str,
     client: Client,
     probe_arguments: Vec<String>,
-    /// By address: each node hands out tokens of its own.
+    /// Login tokens by address, because each node issues its own.
     tokens: Mutex<BTreeMap<String, Secret>>,
 }
 
@@ -113,7 +117,8 @@ impl Aegis {
             } else {
                 "http"
             },
-            // There is no `--version`; the help is printed by code that runs on this host.
+            // Aegis has no `--version`. Printing the help also proves that the binary runs on this
+            // host.
             probe_arguments: vec!["--help".to_owned()],
             tokens: Mutex::default(),
             settings,
@@ -133,7 +138,7 @@ impl Aegis {
         look(&self.client, &self.url(&self.settings.address, "/health")).await
     }
 
-    /// The same look at another node's database.
+    /// Checks the health of another node's database.
     pub async fn health_of(&self, peer: &Peer) -> HealthSample {
         look(&self.client, &self.url(&peer.address, "/health")).await
     }
@@ -151,6 +156,7 @@ impl Aegis {
         Ok(())
     }
 
+    /// Returns this node's entry in the member list of `peer`, or `None` if it is not listed.
     pub async fn peer_view(&self, peer: &Peer) -> Result<Option<Seen>, Error> {
         let path = "/api/v1/cluster/peers";
         let answer = self
@@ -188,7 +194,8 @@ impl Aegis {
         }))
     }
 
-    /// It lies below `backups/` in the data directory: encrypted if the server has a key, else as plain as the data.
+    /// Creates a backup under `backups/` in the data directory and returns its ID. The backup is
+    /// encrypted if the server has a key, and otherwise unencrypted, like the data itself.
     pub async fn back_up(&self) -> Result<String, Error> {
         match self.back_up_as(true).await {
             Err(Error::SaidNo { message, .. }) if message.contains(NO_KEY) => {
@@ -226,7 +233,8 @@ impl Aegis {
             .await
     }
 
-    /// With a login where the configuration has one; an expired token is fetched anew, once.
+    /// Sends a request, after letting the closure customize it. Logs in first if credentials are
+    /// configured, and logs in again once if the cached token is rejected.
     async fn ask_with(
         &self,
         method: Method,
@@ -284,7 +292,7 @@ impl Aegis {
     }
 }
 
-/// One look at a `/health` URL, which is open to everybody.
+/// Checks an Aegis `/health` URL, which needs no login.
 pub async fn look(client: &Client, url: &str) -> HealthSample {
     let answer = match call::send(client.get(url), url).await {
         Ok(answer) => answer,
@@ -296,7 +304,8 @@ pub async fn look(client: &Client, url: &str) -> HealthSample {
     }
 }
 
-/// Healthy is only what says so in the known words, version included.
+/// Interprets a health response. Only HTTP 200 with the status `healthy` and a version counts as
+/// healthy.
 fn judge(status: StatusCode, body: &Value) -> HealthSample {
     let version = body["version"].as_str().map(str::to_owned);
     let word = body["status"].as_str();

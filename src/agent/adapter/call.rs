@@ -1,4 +1,5 @@
-//! One bounded HTTP call to a database: bounded in time and in what is read of the answer. No redirects.
+//! Sends HTTP requests to a database, with a timeout and a limit on the response size. Redirects
+//! are not followed.
 
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use crate::agent::outgoing::{self, Trust};
 /// A list of a thousand peers is a few hundred kilobytes.
 const BODY_MAX: usize = 4 << 20;
 
+/// A response whose body has been read into memory.
 pub struct Answer {
     pub url: String,
     pub status: StatusCode,
@@ -26,6 +28,7 @@ impl Answer {
         })
     }
 
+    /// Returns an error unless the status is 2xx.
     pub fn success(self) -> Result<Self, Error> {
         if self.status.is_success() {
             Ok(self)
@@ -42,7 +45,8 @@ pub fn client(timeout: Duration, trust: Trust) -> Result<Client, Error> {
     outgoing::builder(trust)
         .redirect(Policy::none())
         .timeout(timeout)
-        // The database is about to be stopped: a kept connection would count as one of its clients.
+        // Do not pool connections. An idle one would count as a client while the database is being
+        // drained.
         .pool_max_idle_per_host(0)
         .build()
         .map_err(Error::Client)
@@ -51,7 +55,7 @@ pub fn client(timeout: Duration, trust: Trust) -> Result<Client, Error> {
 pub async fn send(request: RequestBuilder, url: &str) -> Result<Answer, Error> {
     let failed = |source: reqwest::Error| Error::NoAnswer {
         url: url.to_owned(),
-        // The text names the URL already.
+        // The error message already includes the URL.
         source: source.without_url(),
     };
     let mut response = request.send().await.map_err(failed)?;

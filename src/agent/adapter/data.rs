@@ -1,4 +1,5 @@
-//! What each adapter can tell about the database's data.
+//! The `Adapter` methods behind the data checks, which count and hash the database's records for
+//! each data model (such as SQL tables, keys or documents).
 
 use std::path::Path;
 
@@ -71,6 +72,7 @@ impl Adapter {
         }
     }
 
+    /// Whether the database keeps its data only in memory if it has no data directory.
     pub const fn is_in_memory_without_data_dir(&self) -> bool {
         matches!(self, Self::Aegis(_))
     }

@@ -1,4 +1,4 @@
-//! What can go wrong in talking to a database.
+//! Errors from configuring a database adapter or calling the database's API.
 
 use std::path::PathBuf;
 
@@ -14,7 +14,7 @@ pub enum Error {
     UnexpectedStatus { url: String, status: u16 },
     #[error("invalid response from {url}: {why}")]
     NotUnderstood { url: String, why: String },
-    /// Answered 200, and said no in the body.
+    /// The response body reports a failure, even if the status is 200.
     #[error("{url} rejected the request: {message}")]
     SaidNo { url: String, message: String },
     #[error(

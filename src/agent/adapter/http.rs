@@ -1,4 +1,5 @@
-//! Any database with an HTTP interface, by URLs from the host's configuration. What has no URL is not done.
+//! The generic adapter for any database with an HTTP API. Each operation calls a URL from the
+//! host's configuration. Optional steps without a URL are skipped.
 
 mod counter;
 
@@ -18,7 +19,7 @@ use crate::agent::outgoing::Trust;
 use crate::base::address::without_secrets;
 use crate::base::limits::DATABASE_BACKUP_MAX;
 
-/// One URL to call, and which answers mean yes.
+/// A URL to call, and the status codes that indicate success.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Endpoint {
@@ -41,16 +42,17 @@ fn ok() -> Vec<u16> {
 #[serde(deny_unknown_fields)]
 pub struct Settings {
     pub health: Endpoint,
-    /// Where the version stands in the JSON of the health answer (RFC 6901), as in `/version`.
+    /// A JSON pointer (RFC 6901) to the version in the health response, such as `/version`.
     pub version_pointer: String,
     pub drain: Option<Endpoint>,
     pub undrain: Option<Endpoint>,
-    /// Absent: stopping is the flush.
+    /// If unset, the database is assumed to flush when it stops.
     pub flush: Option<Endpoint>,
     pub safe_to_stop: Option<Endpoint>,
-    /// Has the database keep its sessions for the process after it.
+    /// Tells the database to hand over its sessions to the next process.
     pub delegate: Option<Endpoint>,
-    /// Has it make a backup, and answers when that is complete: with its name as `id` or `backup.id`, if it has one.
+    /// Creates a backup. Must respond only when the backup is complete, with its name, if any, in
+    /// `id` or `backup.id`.
     pub backup: Option<Endpoint>,
     pub probe_arguments: Vec<String>,
     pub inventory: BTreeMap<String, Counter>,
@@ -93,7 +95,8 @@ impl Http {
         &self.settings.probe_arguments
     }
 
-    /// Healthy needs an expected status, JSON, and a version in it.
+    /// Checks the database's health. A healthy response has an expected status and a JSON body with
+    /// a version.
     pub async fn health(&self) -> HealthSample {
         match self.expected(&self.settings.health).await {
             Ok(answer) => self.read_version(&answer),
@@ -191,6 +194,7 @@ impl Http {
         }
     }
 
+    /// Calls `endpoint`, and fails unless it returns one of its expected statuses.
     async fn expected(&self, endpoint: &Endpoint) -> Result<Answer, Error> {
         self.expected_within(endpoint, self.settings.timeout).await
     }

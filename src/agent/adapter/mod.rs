@@ -1,5 +1,12 @@
-//! How to talk to the database beside this daemon: its health and version, drain, and what its peers see.
-//! One file per kind of database. Deadlines, retries and what follows from an answer are decided elsewhere.
+//! Adapters for the API of the database on this host: health and version, draining, backups, data
+//! inventory, and how its peers see it.
+//!
+//! There is one adapter for each kind of database: `aegis` for the Aegis server, and `http` for any
+//! database whose endpoints are given in the configuration. `Adapter` dispatches to the configured
+//! one.
+//!
+//! Adapters only send requests and interpret responses. The executor and the agent's state machine
+//! handle deadlines and retries, and decide what to do with a result.
 
 pub mod aegis;
 mod call;
@@ -16,13 +23,13 @@ pub use http::Http;
 
 use serde::{Deserialize, Serialize};
 
-/// What one look at the database found.
+/// The result of one health check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HealthSample {
     pub healthy: bool,
-    /// Of the running binary, in the database's own words.
+    /// The running binary's version, as the database reports it.
     pub version: Option<String>,
-    /// Why it is not healthy, or what it said.
+    /// The reason that the database is unhealthy, or its reported status.
     pub detail: String,
 }
 
@@ -36,7 +43,7 @@ impl HealthSample {
     }
 }
 
-/// Another node's database, as this host reaches it.
+/// Another node's database, with the address at which this host reaches it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Peer {
     pub name: String,
@@ -44,20 +51,22 @@ pub struct Peer {
     pub address: String,
 }
 
-/// A node as one of its peers lists it.
+/// This node's entry in a peer database's list of members.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Seen {
     pub online: bool,
-    /// On that peer's own clock, in Unix milliseconds: comparable only with the same peer's.
+    /// Unix milliseconds on that peer's clock. Comparable only with other values from the same
+    /// peer.
     pub last_seen_ms: u64,
 }
 
-/// Whose word says that a node is back.
+/// What confirms that a restarted database has rejoined its cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RejoinEvidence {
+    /// The peer databases have seen it again.
     Peers,
-    /// The weaker one: the node's own health.
+    /// The database's own health check, which is weaker evidence.
     #[serde(rename = "self")]
     Itself,
 }
@@ -65,11 +74,13 @@ pub enum RejoinEvidence {
 /// How buffered writes reach the disk before the binary is replaced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Flush {
+    /// The database has flushed on request.
     Done,
-    /// Stopping is the flush; there was nothing to do now.
+    /// The database flushes when it stops, so no request was sent.
     ByStop,
 }
 
+/// The client for this host's database.
 #[derive(Debug)]
 #[expect(
     clippy::large_enum_variant,
@@ -81,7 +92,7 @@ pub enum Adapter {
 }
 
 impl Adapter {
-    /// Never fails: what cannot be asked or understood is not healthy.
+    /// Checks the database's health. A failed request or an invalid response counts as unhealthy.
     pub async fn health(&self) -> HealthSample {
         match self {
             Self::Aegis(aegis) => aegis.health().await,
@@ -89,7 +100,8 @@ impl Adapter {
         }
     }
 
-    /// Another node's database; `None` where this kind cannot be asked about it by address alone.
+    /// Checks the health of another node's database. Returns `None` if this adapter cannot do so
+    /// from an address alone.
     pub async fn health_of(&self, peer: &Peer) -> Option<HealthSample> {
         match self {
             Self::Aegis(aegis) => Some(aegis.health_of(peer).await),
@@ -97,7 +109,7 @@ impl Adapter {
         }
     }
 
-    /// Arguments with which a new binary shows that it runs on this host.
+    /// Returns the arguments for the test run of a new binary.
     pub fn probe_arguments(&self) -> &[String] {
         match self {
             Self::Aegis(aegis) => aegis.probe_arguments(),
@@ -105,17 +117,17 @@ impl Adapter {
         }
     }
 
-    /// `Err` carries the database's reason against a stop at this moment.
+    /// Asks whether the database can be stopped now. `Err` contains the reason that it cannot.
     pub async fn safe_to_stop(&self) -> Result<(), String> {
         match self {
-            // Aegis says nothing about it.
+            // Aegis has no such check.
             Self::Aegis(_) => Ok(()),
             Self::Http(http) => http.safe_to_stop().await,
         }
     }
 
-    /// Asks for traffic to go elsewhere. Call it again and again while the node is to stay drained: some
-    /// databases undo the mark by themselves.
+    /// Asks for traffic to be sent elsewhere. Call it repeatedly while the node must stay drained,
+    /// because some databases clear the drain mark automatically.
     pub async fn drain(&self, peers: &[Peer]) -> Result<(), Error> {
         match self {
             Self::Aegis(aegis) => aegis.drain(peers).await,
@@ -125,7 +137,7 @@ impl Adapter {
 
     pub async fn undrain(&self) -> Result<(), Error> {
         match self {
-            // The node's own next heartbeat undoes the mark at each peer.
+            // The node's next heartbeat clears the drain mark on each peer.
             Self::Aegis(_) => Ok(()),
             Self::Http(http) => http.undrain().await,
         }
@@ -138,7 +150,7 @@ impl Adapter {
         }
     }
 
-    /// The database makes a backup of its own, while it serves. The answer is its name.
+    /// Creates a database backup while the database keeps serving, and returns the backup's name.
     pub async fn back_up(&self) -> Result<String, Error> {
         match self {
             Self::Aegis(aegis) => aegis.back_up().await,
@@ -146,7 +158,7 @@ impl Adapter {
         }
     }
 
-    /// What clients have under way is kept for the process that comes after this one.
+    /// Asks the database to hand over in-flight client work to the process that replaces it.
     pub async fn delegate(&self) -> Result<(), Error> {
         self.can_delegate()?;
         match self {
@@ -171,12 +183,12 @@ impl Adapter {
         }
     }
 
-    /// Its clients are served also while the other databases do not see it.
+    /// Whether the database can serve clients even while its peers do not see it.
     pub const fn serves_alone(&self) -> bool {
         matches!(self, Self::Aegis(_))
     }
 
-    /// How the database at `peer` sees this node's; `None` when it does not list it at all.
+    /// Returns this node's entry in the member list of `peer`, or `None` if it is not listed.
     pub async fn peer_view(&self, peer: &Peer) -> Result<Option<Seen>, Error> {
         match self {
             Self::Aegis(aegis) => aegis.peer_view(peer).await,

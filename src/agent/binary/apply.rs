@@ -1,6 +1,9 @@
-//! Putting a binary in place: written whole beside the install path, then renamed over it. At every
-//! instant the path is exactly the old or exactly the new file; a process that runs the old one goes on. Of a release with
-//! several files the link to their directory is renamed.
+//! Installs a binary atomically: `prepare` writes it next to the install path, and `apply_binary`
+//! renames it over that path (the swap).
+//!
+//! The install path always holds either the complete old file or the complete new one, and a
+//! process that runs the old one is unaffected. For a multi-file release, the symbolic link to the
+//! release directory is replaced instead.
 
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::{OpenOptionsExt, symlink};
@@ -18,28 +21,49 @@ use crate::agent::files;
 use crate::agent::install::Install;
 use crate::base::digest::Digest;
 
-/// A verified file beside the install path. It is read here and never again: what is renamed is known by its
-/// inode and the time of its last change, which nobody can set back.
+/// A verified binary next to the install path, ready for `apply_binary`.
+///
+/// The file is hashed once, when this value is created. The swap then recognizes it by its inode
+/// and change time (`ctime`), which cannot be set back.
 #[derive(Debug, Clone)]
 pub struct Prepared {
     install: Install,
-    /// What is renamed.
+    /// The file or link that is renamed over the install path.
     path: PathBuf,
     digest: Digest,
     identity: Identity,
-    /// Open, so that no other file gets its inode number.
+    /// Kept open so that no other file can reuse its inode number.
     file: Arc<File>,
 }
 
+/// The outcome of a successful `apply_binary`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Applied {
+    /// The prepared file replaced the installed one.
     Renamed,
-    /// The install path held this binary already.
+    /// An earlier call already installed the prepared file.
     AlreadyInstalled,
 }
 
-/// Writes `source` beside the install path with the installed file's owner, mode and attributes, synced, gives
-/// it the name by which `prepared` finds it, and reads it back. With nothing installed, the source's mode is taken.
+/// Copies `source` next to the install path and verifies the copy, so that `apply_binary` can
+/// install it with one rename.
+///
+/// `install` is the path of the installed binary, which is not modified. The copy is synced, read
+/// back and checked against `expected`. It gets the installed binary's owner, mode and extended
+/// attributes, or the mode of `source` if nothing is installed. It replaces any file from an
+/// earlier call.
+///
+/// For a multi-file release, this links to the unpacked release directory and ignores `source`.
+///
+/// # Errors
+///
+/// Returns an error if:
+///
+/// - the copy's SHA-256 digest is not `expected`
+/// - the install path is a symbolic link, is not a regular file, or has several hard links
+/// - the owner, mode or an extended attribute cannot be preserved
+/// - another process modifies the copy while it is verified
+/// - a file cannot be read or written
 pub async fn prepare(
     source: &Path,
     install: impl Into<Install>,
@@ -61,7 +85,8 @@ pub async fn prepare(
     .await
 }
 
-/// The file that an earlier `prepare` left, if it is whole. A daemon that restarts begins here.
+/// Returns the file from an earlier `prepare`, if it has the expected digest. Lets a restarted
+/// daemon resume.
 pub async fn prepared(
     install: impl Into<Install>,
     expected: &Digest,
@@ -70,18 +95,34 @@ pub async fn prepared(
     Ok(found.filter(|found| found.is_what(expected)))
 }
 
-/// What lies beside the install path, read whole: it was written for an update whose turn has not come yet.
+/// Hashes and returns the file from an earlier `prepare`, whatever its digest. It may belong to an
+/// update that has not reached this node yet.
 pub async fn lying(install: impl Into<Install>) -> Result<Option<Prepared>, Error> {
     let install = install.into();
     files::off_runtime(move || find(&install)).await
 }
 
-/// Renames the prepared file over the install path, if it still is that file with those bytes.
+/// Atomically replaces the installed binary with the file that `prepare` wrote.
+///
+/// The rename is synced to disk. A running process keeps executing the old binary until it is
+/// restarted. Calling this again with the same `prepared` succeeds and changes nothing.
+///
+/// # Errors
+///
+/// Returns an error if:
+///
+/// - the prepared file was modified, replaced or removed after `prepare`
+/// - the install path is a symbolic link, is not a regular file, or has several hard links
+/// - the rename or the sync fails
+/// - another process replaces either file during the rename
+///
+/// In the last two cases, the install path may already have changed.
 pub async fn apply_binary(prepared: &Prepared) -> Result<Applied, Error> {
     apply_before(prepared, None).await
 }
 
-/// As `apply_binary`, and only while the boot-time clock is not past `not_after_ms`.
+/// Like `apply_binary`, but fails if the boot-time clock has passed `not_after_ms`, the end of the
+/// restart permit.
 pub async fn apply_before(
     prepared: &Prepared,
     not_after_ms: Option<u64>,
@@ -90,8 +131,8 @@ pub async fn apply_before(
     files::off_runtime(move || prepared.apply(not_after_ms)).await
 }
 
-/// True when the install path holds this binary. It then lasts: whoever renamed it may have died before
-/// the directory was synced.
+/// Whether the install path holds this binary. If so, also syncs its directory, because the process
+/// that renamed the file may have crashed before it did.
 pub async fn installed_durably(
     install: impl Into<Install>,
     digest: &Digest,
@@ -107,7 +148,7 @@ pub async fn installed_durably(
     .await
 }
 
-/// Removes what `prepare` wrote, when the node is put back.
+/// Removes the files that `prepare` wrote, for example when an update is reverted.
 pub async fn discard(install: impl Into<Install>) -> Result<(), Error> {
     let install = install.into();
     files::off_runtime(move || remove_beside(&install)).await
@@ -124,8 +165,8 @@ fn path_beside(install: &Install) -> PathBuf {
     files::beside(install.replaced(), ".", ".aegis-updates-new")
 }
 
-/// While it is written. Its bytes may be all there when its attributes, or their sync, are not: whoever
-/// finds the other name finds a file that lacks nothing.
+/// The path of the copy while it is being written. Its content can be complete before its
+/// attributes are set and synced, so it gets its final name only when all of that is done.
 fn part_beside(install: &Install) -> PathBuf {
     files::beside(install.replaced(), ".", ".aegis-updates-part")
 }
@@ -133,7 +174,7 @@ fn part_beside(install: &Install) -> PathBuf {
 fn write_beside(source: &Path, install: &Install, expected: &Digest) -> Result<(), Error> {
     let path = part_beside(install);
     let installed = open_plain(install.program())?;
-    // What an earlier attempt or somebody else left there must not be written through.
+    // Never write through a file or link that an earlier attempt or another process left there.
     remove_beside(install)?;
     if install.link().is_some() {
         return link_beside(install, installed.as_ref(), expected);
@@ -165,7 +206,8 @@ fn write_beside(source: &Path, install: &Install, expected: &Digest) -> Result<(
     Ok(())
 }
 
-/// A link to the release that lies here unpacked; its program gets what the installed one has.
+/// Creates a link to the unpacked release, and copies the installed binary's attributes to that
+/// release's binary.
 fn link_beside(
     install: &Install,
     installed: Option<&File>,
@@ -183,7 +225,7 @@ fn link_beside(
     files::sync_parent(&beside).map_err(Error::Applying)
 }
 
-/// What lies beside the install path, read whole.
+/// Opens and hashes the prepared file next to the install path, if there is one.
 fn find(install: &Install) -> Result<Option<Prepared>, Error> {
     let path = path_beside(install);
     let program = install.program_of(&path);
@@ -204,11 +246,13 @@ fn find(install: &Install) -> Result<Option<Prepared>, Error> {
 }
 
 impl Prepared {
+    /// Returns the binary's SHA-256 digest.
     pub const fn digest(&self) -> Digest {
         self.digest
     }
 
-    /// It still is that file, and what is installed has got no other owner, mode or attributes since.
+    /// Whether the file is unchanged and still has the installed binary's owner, mode and
+    /// attributes.
     pub async fn is_ready(&self) -> bool {
         let prepared = self.clone();
         let looked = files::off_runtime(move || {
@@ -223,14 +267,21 @@ impl Prepared {
         looked.await.unwrap_or(false)
     }
 
-    /// Whether it is installed under a [`start_lock`].
+    /// Sets whether the binary is installed without execute permission, so that it cannot start
+    /// yet.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the mode or the lock file cannot be written, or if the content has
+    /// changed.
     pub async fn set_locked(&mut self, locked: bool) -> Result<(), Error> {
         let known = self.clone();
         *self = files::off_runtime(move || {
             if !start_lock::set(&known.install, &known.file, locked).map_err(Error::Applying)? {
                 return Ok(known);
             }
-            // Its new time of change would hide what somebody else did to it.
+            // The mode change updated `ctime`, which would hide another process's write. Hash the
+            // file again.
             let found = find(&known.install)?.filter(|found| found.is_what(&known.digest));
             found.ok_or_else(|| known.changed(&known.path))
         })
@@ -246,14 +297,17 @@ impl Prepared {
         self.digest == *expected
     }
 
-    /// Only names are looked at here, whatever the file's size. Nothing stands between the clock and the
-    /// rename: a host that froze, or whose disk is slow, must not rename on a lease that has ended.
+    /// Performs the swap. Only metadata is read, so the duration does not depend on the file's
+    /// size.
+    ///
+    /// The deadline is checked immediately before the rename. A host that was frozen or has a slow
+    /// disk must not swap after its permit has expired.
     fn apply(&self, not_after_ms: Option<u64>) -> Result<Applied, Error> {
         let (program, replaced) = (self.install.program(), self.install.replaced());
         let installed = plain(program)?;
         match self.seen(&self.program())? {
             Some(found) if found == self.identity => {}
-            // Renamed already.
+            // An earlier call already renamed the file.
             None if installed.is_some() && installed == self.now() => {
                 files::sync_parent(replaced).map_err(Error::Applying)?;
                 return Ok(Applied::AlreadyInstalled);
@@ -266,14 +320,16 @@ impl Prepared {
         }
         files::rename_durably(&self.path, replaced).map_err(Error::Applying)?;
         fail_point("swap.after");
-        // Whoever may write to the directory could have swapped names between the check and the rename.
+        // A process with write access to the directory could have replaced the file between the
+        // check and the rename.
         match self.seen(program)? {
             now if now.is_some() && now == self.now() => Ok(Applied::Renamed),
             _ => Err(self.changed(program)),
         }
     }
 
-    /// What this program wrote as a plain file was made something else by somebody.
+    /// Returns the identity of `path`. It was written as a plain file, so any other file type means
+    /// that another process changed it.
     fn seen(&self, path: &Path) -> Result<Option<Identity>, Error> {
         match plain(path) {
             Err(Error::NotPlain { .. }) => Err(self.changed(path)),
@@ -281,14 +337,15 @@ impl Prepared {
         }
     }
 
-    /// The rename gave the file another time of change.
+    /// Returns the open file's current identity. A rename changes its `ctime`.
     fn now(&self) -> Option<Identity> {
         self.file.metadata().ok().map(|found| Identity::of(&found))
     }
 
-    /// After the rename: whoever looks at the installed file next need not read it again.
+    /// Caches the digest after the swap, so that the next check of the installed file need not hash
+    /// it again.
     pub fn teach(&self, digests: &Digests) {
-        // Not learnt, it is read.
+        // On failure, the next check simply hashes the file.
         let _ = digests.learn(&self.file, self.digest);
     }
 

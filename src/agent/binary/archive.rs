@@ -1,5 +1,7 @@
-//! Programs in archives, as release pages offer them. Known by its digest, a program is found under any name, and
-//! nothing is ever written under a name that an archive gives.
+//! Finds and extracts a single binary from a release archive (tar, tar.gz, tar.zst or zip).
+//!
+//! The binary is matched by its digest, whatever its name. No path from the archive is ever used to
+//! create a file, so a malicious entry name has no effect. `extract` unpacks whole archives.
 
 #[cfg(test)]
 mod tests;
@@ -21,28 +23,29 @@ use crate::agent::files::{self, at};
 use crate::base::digest::Digest;
 
 const NAMES: [&str; 5] = [".tar.gz", ".tgz", ".tar.zst", ".zip", ".tar"];
-/// Where a tar archive that is not packed says so.
+/// The magic bytes that identify an uncompressed tar archive.
 const TAR: [u8; 5] = *b"ustar";
 const TAR_AT: u64 = 257;
 pub(super) const CHUNK: usize = 256 << 10;
 
-/// By the name that a release page gives it.
+/// Whether the path of `url` ends in an archive extension.
 pub fn is_called_one(url: &str) -> bool {
     let path = url.split(['?', '#']).next().unwrap_or_default();
     let path = path.to_ascii_lowercase();
     NAMES.iter().any(|end| path.ends_with(end))
 }
 
+/// An archive format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     Gzip,
     Zstandard,
     Zip,
-    /// Not packed at all.
+    /// An uncompressed tar archive.
     Tar,
 }
 
-/// By its first bytes, as much as there is of it.
+/// Whether `file` starts with an archive's magic bytes. Also works on a partial download.
 pub fn is_one(file: &File) -> bool {
     kind(file).is_some()
 }
@@ -62,8 +65,11 @@ pub(super) fn kind(file: &File) -> Option<Kind> {
     }
 }
 
-/// The program that a file is, or has in it, lies under its own digest in the same directory afterwards; the archive
-/// stays. Of several the one that is called like what is installed here is meant.
+/// Returns the digest of the binary that `file` is or contains. `digest` is the digest of `file`.
+///
+/// If `file` is an archive, the binary is extracted into the same directory and named after its
+/// digest, and the archive is kept. If there are several binaries, the one with the same file name
+/// as `installed` is selected.
 pub async fn program(file: PathBuf, digest: Digest, installed: PathBuf) -> Result<Digest, Error> {
     files::off_runtime(move || {
         let archive = File::open(&file).map_err(at("open", &file));
@@ -92,13 +98,15 @@ pub async fn program(file: PathBuf, digest: Digest, installed: PathBuf) -> Resul
     .await
 }
 
+/// A file that was extracted from an archive to a temporary path.
 pub struct TakenOut {
     pub path: PathBuf,
     pub file: File,
     pub size: u64,
 }
 
-/// The file with this digest, written beside the archive; `None`: it is no archive, or has no such file.
+/// Extracts the file with this digest to a temporary path next to `path`. Returns `None` if
+/// `archive` is not an archive or has no such file.
 pub fn take_out(archive: &File, path: &Path, digest: &Digest) -> Result<Option<TakenOut>, Error> {
     if !is_one(archive) {
         return Ok(None);
@@ -129,7 +137,7 @@ pub fn take_out(archive: &File, path: &Path, digest: &Digest) -> Result<Option<T
     }
 }
 
-/// What an archive holds that none may hold.
+/// A violation of the rules for archives, carried inside an `io::Error`.
 #[derive(Debug, thiserror::Error)]
 #[error("{why}")]
 struct Forbidden {
@@ -141,7 +149,8 @@ pub(super) fn forbidden(fault: Fault, why: String) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, Forbidden { fault, why })
 }
 
-/// The disk, or the archive. Those who read archives wrap what they meet, so it is looked for beneath.
+/// Attributes an I/O error to either the local disk or the archive. The archive crates wrap the
+/// errors that they encounter, so this searches the whole source chain.
 pub(super) fn blame(error: &io::Error, doing: &'static str, path: &Path) -> Error {
     let mut met: Option<&(dyn std::error::Error + 'static)> = Some(error);
     let mut fault = Fault::Damaged;
@@ -163,7 +172,7 @@ pub(super) fn blame(error: &io::Error, doing: &'static str, path: &Path) -> Erro
     Error::Archive { fault, why }
 }
 
-/// Why no program of an archive is the one that is meant.
+/// Why no binary could be selected from an archive.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unclear {
     #[error("it contains no binary for this platform")]
@@ -174,7 +183,8 @@ pub enum Unclear {
     Unread(String),
 }
 
-/// The only program for this machine, or the one that is called so, and its name in the archive.
+/// Returns the path and digest of the archive's only binary for this architecture. If there are
+/// several, exactly one must be named `called`.
 pub fn chosen(archive: &File, called: &Path) -> Result<(PathBuf, Digest), Unclear> {
     let mut programs: Vec<(PathBuf, Digest)> = Vec::new();
     let read = each_program(archive, |name, program| {
@@ -200,6 +210,7 @@ pub fn chosen(archive: &File, called: &Path) -> Result<(PathBuf, Digest), Unclea
     }
 }
 
+/// Copies `from` to `to`, and returns the content's digest and size.
 fn copied(from: &mut dyn Read, to: &mut dyn Write) -> io::Result<(Digest, u64)> {
     let mut hasher = Sha256::new();
     let mut chunk = vec![0; CHUNK];
@@ -215,7 +226,7 @@ fn copied(from: &mut dyn Read, to: &mut dyn Write) -> io::Result<(Digest, u64)> 
     }
 }
 
-/// Shows every program for this machine in it, until one is what was looked for.
+/// Calls `visit` for each ELF file for this architecture, until it returns `Some`.
 fn each_program<T>(
     archive: &File,
     mut visit: impl FnMut(&Path, &mut dyn Read) -> io::Result<Option<T>>,
@@ -230,7 +241,7 @@ fn each_program<T>(
     })
 }
 
-/// Links and devices are passed over.
+/// Calls `visit` for each regular file, until it returns `Some`. Skips links and devices.
 pub fn each_file<T>(
     archive: &File,
     mut visit: impl FnMut(&Path, &mut dyn Read) -> io::Result<Option<T>>,
@@ -280,7 +291,8 @@ pub fn each_file<T>(
     }
 }
 
-/// `packed`: not a zip.
+/// Wraps `reader` in the decompressor for a tar archive's format. Must not be called for a zip
+/// file.
 pub(super) fn plain_tar<'a>(
     packed: Kind,
     reader: impl BufRead + 'a,
@@ -292,7 +304,7 @@ pub(super) fn plain_tar<'a>(
     })
 }
 
-/// No more than `left` is read of it.
+/// A reader that fails once it exceeds a byte budget, which guards against decompression bombs.
 pub(super) struct Bounded<'a> {
     pub reader: &'a mut dyn Read,
     pub left: &'a mut u64,

@@ -1,4 +1,5 @@
-//! Owner, mode and extended attributes: the new file gets the installed file's, or is refused.
+//! Copies the installed binary's owner, mode and extended attributes to its replacement. The update
+//! fails if any of them cannot be preserved.
 
 use std::fs::{File, Metadata};
 use std::io;
@@ -10,11 +11,11 @@ use rustix::fs::{Gid, Uid, XattrFlags};
 use super::Error;
 use crate::agent::files::{at, errno_at};
 
-/// Set by the kernel for every file, from its policy; a file cannot be given another's.
+/// Attributes that are not copied. The kernel assigns them to each file from its own policy.
 const KERNELS_OWN: [&[u8]; 1] = [b"security.selinux"];
 
-/// Gives `new` what `installed` has, in the order in which one does not undo another: a change of owner
-/// clears set-id bits and capabilities.
+/// Copies the attributes of `installed` to `new`. The owner is set first, because changing it
+/// clears the set-ID bits and capabilities.
 pub fn keep(installed: &File, new: &File, path: &Path) -> Result<(), Error> {
     let wanted = installed.metadata().map_err(io_at("stat", path))?;
     let present = new.metadata().map_err(io_at("stat", path))?;
@@ -41,7 +42,7 @@ pub fn keep(installed: &File, new: &File, path: &Path) -> Result<(), Error> {
     Ok(())
 }
 
-/// Whether `keep` would change nothing.
+/// Whether `new` already has all the attributes of `installed`.
 pub fn are_kept(installed: &File, new: &File, path: &Path) -> Result<bool, Error> {
     let wanted = installed.metadata().map_err(io_at("stat", path))?;
     let present = new.metadata().map_err(io_at("stat", path))?;
@@ -62,7 +63,7 @@ pub fn are_kept(installed: &File, new: &File, path: &Path) -> Result<bool, Error
 fn names(file: &File, path: &Path) -> Result<Vec<Vec<u8>>, Error> {
     let list = match read_whole(|buffer| rustix::fs::flistxattr(file, buffer)) {
         Ok(list) => list,
-        // A file system without attributes has none to keep.
+        // This file system does not support extended attributes, so there are none to copy.
         Err(rustix::io::Errno::OPNOTSUPP) => return Ok(Vec::new()),
         Err(errno) => {
             return Err(Error::Applying(errno_at(
@@ -84,7 +85,8 @@ fn value(file: &File, name: &[u8], path: &Path) -> Result<Vec<u8>, Error> {
         .map_err(Error::Applying)
 }
 
-/// The kernel's own bound for an attribute and for the list of names is 64 KiB.
+/// Calls `read` with a 64 KiB buffer, the kernel's limit for both an attribute value and the list
+/// of names.
 fn read_whole(
     read: impl FnOnce(&mut [u8]) -> Result<usize, rustix::io::Errno>,
 ) -> Result<Vec<u8>, rustix::io::Errno> {

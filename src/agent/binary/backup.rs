@@ -1,4 +1,5 @@
-//! Keeping the binary that runs now: by its SHA-256, so that rollback needs no origin and no room.
+//! Saves the running binary under its SHA-256 digest, so that a rollback does not depend on the
+//! origin or need space for a download.
 
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::OpenOptionsExt;
@@ -12,33 +13,45 @@ use crate::agent::files::{self, at};
 use crate::agent::process::proc;
 use crate::base::digest::Digest;
 
-/// Which file is kept.
+/// Selects the binary that `backup_current_binary` saves.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Running {
-    /// The very file that this process executes, whatever its path holds by now.
+    /// The executable of the process with this PID, even if the file at its path has since been
+    /// replaced.
     Process(u32),
-    /// The installed file, when no process runs.
+    /// The file at this path. Use it if the database is not running.
     Path(PathBuf),
 }
 
+/// A saved copy of a binary.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Backup {
-    /// `<directory>/<SHA-256>`.
+    /// The copy's location, `<directory>/<SHA-256>`.
     pub path: PathBuf,
+    /// The binary's SHA-256 digest.
     pub digest: Digest,
+    /// The binary's size in bytes.
     pub size: u64,
-    /// False: it was kept already, and was verified again.
+    /// `false` if an intact copy already existed and was only verified again.
     pub copied: bool,
 }
 
-/// Copies the binary into `directory`, synced and read back.
+/// Saves a copy of the `running` binary as `<directory>/<SHA-256>`.
+///
+/// The copy is synced and read back before it gets that name. An intact existing copy is reused,
+/// and a corrupt one is replaced. `directory` must exist.
+///
+/// # Errors
+///
+/// Returns an error if the binary cannot be read (for example, because the process has exited), if
+/// the copy cannot be written, or if the copy's digest differs from the original's.
 pub async fn backup_current_binary(running: Running, directory: &Path) -> Result<Backup, Error> {
     let directory = directory.to_owned();
     files::off_runtime(move || backup(&running, &directory)).await
 }
 
-/// True when this binary is kept in `directory`. It then lasts: whoever renamed it may have died before the
-/// directory was synced.
+/// Whether `directory` has an intact copy of this binary. If so, also syncs the directory, because
+/// the process that renamed the copy may have crashed before it did.
 pub async fn kept_durably(
     directory: &Path,
     digest: &Digest,
@@ -48,7 +61,8 @@ pub async fn kept_durably(
     files::off_runtime(move || is_kept(&path, &digest, &known)).await
 }
 
-/// A file that `known` has read is not read again: a node may be out of the balancer meanwhile.
+/// Uses the digest cache to avoid hashing the file again, because the node may be drained while
+/// this runs.
 fn is_kept(path: &Path, digest: &Digest, known: &Digests) -> Result<bool, Error> {
     let is_whole = path.exists() && known.of_path(path).is_ok_and(|found| found == *digest);
     if is_whole {
@@ -82,7 +96,7 @@ fn backup(running: &Running, directory: &Path) -> Result<Backup, Error> {
     if is_kept(&path, &digest, &Digests::default())? {
         return Ok(kept(false));
     }
-    // What lies there and does not verify is replaced by the rename below.
+    // The rename below replaces any corrupt file at `path`.
     let aside = files::beside(&path, ".", ".part");
     let copy = OpenOptions::new()
         .read(true)
@@ -115,7 +129,8 @@ mod tests {
     async fn the_running_file_is_kept_not_the_one_at_its_path() {
         let directory = tempfile::tempdir().unwrap();
         let installed = directory.path().join("database");
-        // A child copies it: were it open for writing here, a start could find the text file busy.
+        // Copy in a child process. If this process had the file open for writing, executing it
+        // could fail with `ETXTBSY`.
         let copied = std::process::Command::new("cp")
             .arg("/bin/sleep")
             .arg(&installed)

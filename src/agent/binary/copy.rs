@@ -1,4 +1,5 @@
-//! One file's bytes into another: shared blocks where the file system can, else a copy that leaves the disk to others too.
+//! Copies files without starving other users of the disk. Uses a reflink if the file system
+//! supports it, and a throttled copy otherwise.
 
 use std::fs::File;
 use std::io::{self, Read, Seek as _, SeekFrom, Write};
@@ -7,17 +8,19 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use rustix::io::Errno;
 
 const CHUNK: usize = 256 << 10;
-/// A slow disk takes it within a second.
+/// How many bytes may be written between syncs. A slow disk writes this much in about a second.
 const UNSYNCED_MAX: usize = 16 << 20;
 
-/// Fills the empty file `to`, holes as they are. `from` must stand at its beginning.
+/// Copies `from` into the empty file `to`, preserving holes. The cursor of `from` must be at the
+/// start.
 pub fn fill(from: &File, to: &File) -> io::Result<()> {
     fill_while(from, to, &AtomicBool::new(true))
 }
 
-/// The same, until nobody wants it any more: then it fails.
+/// Like `copy_contents`, but fails as soon as `is_wanted` becomes false.
 pub fn fill_while(from: &File, to: &File, is_wanted: &AtomicBool) -> io::Result<()> {
-    // A reflink costs no room and no time; most file systems refuse it, which is no failure.
+    // A reflink is instant and uses no space. Most file systems do not support it, so ignore a
+    // failure.
     if rustix::fs::ioctl_ficlone(to, from).is_ok() {
         return Ok(());
     }
@@ -51,7 +54,7 @@ fn pour(mut from: impl Read, to: &mut Steady<'_>, is_wanted: &AtomicBool) -> io:
     }
 }
 
-/// From where to where the next bytes lie that are no hole.
+/// Returns the start and end of the next data region of a sparse file, at or after `at`.
 fn next_data(file: &File, at: u64, length: u64) -> io::Result<Option<(u64, u64)>> {
     if at >= length {
         return Ok(None);
@@ -62,14 +65,16 @@ fn next_data(file: &File, at: u64, length: u64) -> io::Result<Option<(u64, u64)>
             Ok(Some((begins, ends)))
         }
         Err(Errno::NXIO) => Ok(None),
-        // A file system that knows nothing of holes.
+        // This file system does not support seeking to holes.
         Err(Errno::INVAL) => Ok(Some((at, length))),
         Err(error) => Err(error.into()),
     }
 }
 
-/// A file that is written no faster than the disk takes it. What piled up in memory would hold up every sync on that disk
-/// once it is written back: the database's, and this daemon's own, which gives up after ten seconds.
+/// A writer that syncs regularly, so that it writes no faster than the disk.
+///
+/// A backlog of dirty pages would delay every other sync on the disk during writeback. That
+/// includes the database's syncs and the daemon's own, which time out after ten seconds.
 pub struct Steady<'a> {
     file: &'a File,
     unsynced: usize,

@@ -1,5 +1,8 @@
-//! One download of one artifact: hashed while it is written, and under its SHA-256 only when it is whole and
-//! synced. Judging its content is `stage`'s work.
+//! Downloads one artifact (a binary or an archive) into a directory.
+//!
+//! The bytes are hashed while they are written to `.DIGEST.part`. The file is renamed to `DIGEST`
+//! only after it is complete, verified and synced. `stage` checks whether it is a usable
+//! executable.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Write};
@@ -19,19 +22,40 @@ use super::{Error, archive, verify};
 use crate::agent::files::{self, at};
 use crate::base::digest::Digest;
 
-/// Chunks between network and disk: enough to keep both busy, little to hold in memory.
+/// Capacity of the channel from the network to the disk: enough to keep both busy with little
+/// memory.
 const CHUNKS_IN_FLIGHT: usize = 16;
 
+/// A downloaded file whose digest has been verified.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Downloaded {
-    /// `<directory>/<SHA-256>`.
+    /// The file's location, `<directory>/<SHA-256>`.
     pub path: PathBuf,
+    /// The file's size in bytes.
     pub size: u64,
-    /// False: it lay there already, and was verified again.
+    /// `false` if the file was already present and was only verified again.
     pub fetched: bool,
 }
 
-/// Brings the artifact with this digest into `directory`.
+/// Downloads `url` into `directory` and verifies that its SHA-256 digest is `expected`.
+///
+/// The file is stored as `<directory>/<SHA-256>`, and appears under that name only once it is
+/// complete and synced. If it is already there and intact, nothing is downloaded. If `url` is an
+/// archive that contains a file with the expected digest, that file is extracted and the archive is
+/// deleted.
+///
+/// `directory` must exist. Call `stage_binary` next to make the file executable.
+///
+/// # Errors
+///
+/// Returns an error if:
+///
+/// - `client` does not allow the URL or the target of a redirect
+/// - the server is unreachable or responds with an error status
+/// - the transfer exceeds one of the `limits`
+/// - the digest does not match, or the archive is invalid
+/// - another download of the same file into `directory` is in progress
+/// - a local file cannot be read or written
 pub async fn download_binary(
     client: &Client,
     url: &str,
@@ -42,6 +66,7 @@ pub async fn download_binary(
     download_from(&client.at(url)?, directory, expected, limits).await
 }
 
+/// Like `download_binary`, but reads from any source: an origin, another member or an upload.
 pub async fn download_from(
     source: &dyn ArtifactSource,
     directory: &Path,
@@ -72,7 +97,7 @@ pub async fn download_from(
     files::off_runtime(move || whole.keep(path, &name, &expected)).await
 }
 
-/// What `directory` holds already, verified again.
+/// Returns the file with this digest if `directory` already has an intact copy.
 pub async fn held(directory: &Path, expected: &Digest) -> Result<Option<Downloaded>, Error> {
     let path = directory.join(expected.to_string());
     let there = already_there(&path, expected).await?;
@@ -83,7 +108,7 @@ pub async fn held(directory: &Path, expected: &Digest) -> Result<Option<Download
     }))
 }
 
-/// Half a file is of no use, and may have filled the disk.
+/// Removes the partial download for `path`. It is never reused, and it may have filled the disk.
 async fn forget(path: &Path) {
     let part = files::beside(path, ".", ".part");
     let removed = files::off_runtime(move || files::remove_durably(&part)).await;
@@ -92,7 +117,7 @@ async fn forget(path: &Path) {
     }
 }
 
-/// The size, when the file is there and whole; a damaged one is removed.
+/// Returns the file's size if it exists and matches `expected`. Removes a corrupt file.
 async fn already_there(path: &Path, expected: &Digest) -> Result<Option<u64>, Error> {
     let (path, expected) = (path.to_owned(), *expected);
     files::off_runtime(move || {
@@ -101,7 +126,8 @@ async fn already_there(path: &Path, expected: &Digest) -> Result<Option<u64>, Er
             Err(error) => return Err(Error::Staging(at("stat", &path)(error))),
             Ok(metadata) => match verify::verify(&path, &expected) {
                 Ok(()) => {
-                    // Whoever renamed it may have died before the directory was synced.
+                    // The process that renamed the file may have crashed before it synced the
+                    // directory.
                     files::sync_parent(&path).map_err(Error::Staging)?;
                     return Ok(Some(metadata.len()));
                 }
@@ -115,6 +141,7 @@ async fn already_there(path: &Path, expected: &Digest) -> Result<Option<u64>, Er
     .await
 }
 
+/// Streams `source` into the partial file for `path`, which a blocking task writes and hashes.
 async fn receive(source: &dyn ArtifactSource, path: &Path, limits: &Limits) -> Result<Part, Error> {
     let (chunks, inbox) = mpsc::channel(CHUNKS_IN_FLIGHT);
     let part = files::beside(path, ".", ".part");
@@ -126,19 +153,20 @@ async fn receive(source: &dyn ArtifactSource, path: &Path, limits: &Limits) -> R
         Ok(written) => written,
         Err(error) => Err(Error::Staging(at("write", path)(io::Error::other(error)))),
     };
-    // A writer that failed has closed its inbox; its error is the cause, not the source's.
+    // A failed writer closes the channel, which stops the source. Report the writer's error first,
+    // because it is the cause.
     let part = written?;
     sent?;
     Ok(part)
 }
 
-/// A transfer's bytes, locked against a second transfer of the same artifact.
+/// A `.part` file, locked so that no second download of the same artifact can write to it.
 struct Part {
     path: PathBuf,
     file: File,
     digest: Digest,
     size: u64,
-    /// It begins like a web page, as no program does.
+    /// The content starts with `<`, so it is probably an HTML page and cannot be a binary.
     is_page: bool,
 }
 
@@ -184,7 +212,8 @@ fn write(path: PathBuf, mut chunks: mpsc::Receiver<Bytes>) -> Result<Part, Error
 }
 
 impl Part {
-    /// `name`: of where it came from.
+    /// Verifies the digest and moves the file to `path`. On a mismatch, tries to extract the
+    /// expected file from it as an archive. `name` identifies the source in errors.
     fn keep(mut self, path: PathBuf, name: &Path, expected: &Digest) -> Result<Downloaded, Error> {
         if self.digest != *expected {
             let inside = archive::take_out(&self.file, &self.path, expected);
@@ -204,6 +233,7 @@ impl Part {
         self.settle(path)
     }
 
+    /// Syncs the file and renames it to `path`.
     fn settle(self, path: PathBuf) -> Result<Downloaded, Error> {
         fail_point("download.whole");
         self.file

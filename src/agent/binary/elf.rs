@@ -1,5 +1,7 @@
-//! Whether a file is a whole 64-bit program for this host's machine. Reads headers only: what the
-//! program does is the probe's question. (ELF: System V gABI, chapters 4 and 5.)
+//! Checks that a file is a complete 64-bit ELF executable for this host's architecture.
+//!
+//! Only the headers are read (System V gABI, chapters 4 and 5). `probe` checks whether the binary
+//! actually runs.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -8,7 +10,7 @@ use std::path::Path;
 use super::Error;
 use crate::agent::files::at;
 
-/// `e_machine` of this build, which is this host's.
+/// The `e_machine` value of the architecture that this daemon was built for.
 #[cfg(target_arch = "x86_64")]
 pub const MACHINE: u16 = 62;
 #[cfg(target_arch = "aarch64")]
@@ -26,14 +28,16 @@ const TYPE_SHARED: u16 = 3;
 /// A section that occupies no bytes of the file.
 const SECTION_NOBITS: u32 = 8;
 
-/// So many bytes tell whose program a file is.
+/// The number of leading bytes needed to read `e_machine`.
 pub const MACHINE_ENDS: u64 = 20;
 
-/// By its first bytes.
+/// Whether a file that begins with `start` is an ELF file for this architecture.
 pub fn is_for_this_machine(start: &[u8]) -> bool {
     start.starts_with(b"\x7fELF") && start.get(18..20) == Some(&MACHINE.to_le_bytes())
 }
 
+/// Validates the ELF header, and checks that every segment and section is within the file. `path`
+/// is used only in errors.
 pub fn check(file: &File, path: &Path) -> Result<(), Error> {
     Reader { file, path }.check()
 }
@@ -93,7 +97,8 @@ impl Reader<'_> {
         Ok(())
     }
 
-    /// The section table is the last thing a linker writes, so a cut file nearly always loses it.
+    /// Checks the section table. A linker writes it last, so a truncated file almost always loses
+    /// it.
     fn sections(&self, header: &[u8], length: u64) -> Result<(), Error> {
         let (offset, size, count) = (u64_at(header, 40), u16_at(header, 58), u16_at(header, 60));
         if offset == 0 || count == 0 {
@@ -125,7 +130,8 @@ impl Reader<'_> {
         }
     }
 
-    /// At most a table of 65,535 headers; callers check that it lies in the file.
+    /// Reads a range that the caller has checked to be within the file. The largest is a table of
+    /// 65,535 headers.
     fn bytes(&self, offset: u64, length: u64) -> Result<Vec<u8>, Error> {
         let mut bytes = vec![0; length as usize];
         self.file
@@ -143,7 +149,8 @@ impl Reader<'_> {
     }
 }
 
-/// A field that lies beyond the bytes reads as zero, which every check above refuses or ignores.
+/// Reads a fixed-size field. An out-of-range field reads as zero, which every check above rejects
+/// or ignores.
 fn field<const N: usize>(bytes: &[u8], offset: usize) -> [u8; N] {
     bytes
         .get(offset..offset + N)
@@ -203,7 +210,7 @@ mod tests {
     #[test]
     fn a_stripped_program_whose_segments_are_cut_is_truncated() {
         let mut bytes = own();
-        // No section table: only the segments can tell.
+        // Remove the section table, so that only the segments can reveal the truncation.
         bytes[40..48].fill(0);
         bytes[60..62].fill(0);
         judge(&bytes).unwrap();

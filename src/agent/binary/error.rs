@@ -1,4 +1,5 @@
-//! What can go wrong with a binary, and which class of failure (SPEC §9) each is.
+//! Errors from downloading, staging and installing binaries, with their stable codes and failure
+//! classes.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -10,34 +11,35 @@ use crate::base::digest::Digest;
 use crate::base::failure::Class;
 use crate::plans::origins::NotAllowed;
 
-/// What is wrong with an archive.
+/// Why an archive was rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
-    /// It is cut off, broken, or packed in a way that nobody knows here.
+    /// The archive is truncated, corrupt or in an unsupported format.
     Damaged,
-    /// The program that is meant is not in it, or several could be.
+    /// The archive does not contain the expected binary, or contains several candidates.
     NoProgram,
-    /// A name or a link in it leads out of the release.
+    /// A path or link points outside the release directory.
     Escapes,
-    /// A device, a pipe, or whatever else is neither file, directory nor link.
+    /// An entry has an unsupported type, such as a device or a pipe.
     Special,
-    /// More comes out of it than a release may have.
+    /// The unpacked content exceeds the size limit for a release.
     Swells,
 }
 
+/// An error from downloading, verifying, backing up or installing a binary.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// Input or output while a new binary was fetched or judged.
+    /// An I/O error while downloading or verifying a new binary.
     #[error(transparent)]
     Staging(files::Error),
-    /// Input or output while a binary was kept or put in place.
+    /// An I/O error while backing up or installing a binary.
     #[error(transparent)]
     Applying(files::Error),
     #[error("{0}")]
     NoRoom(Shortage),
     #[error("{0}")]
     UrlNotAllowed(NotAllowed),
-    /// The origin could not be reached, or broke off.
+    /// The source is unreachable, or the transfer was interrupted.
     #[error("failed to {doing} {url}: {trouble}")]
     Origin {
         url: String,
@@ -48,10 +50,10 @@ pub enum Error {
     OriginRefused {
         url: String,
         status: u16,
-        /// By which it was asked.
+        /// The proxy that the request was sent through.
         proxy: Option<String>,
     },
-    /// Nothing was asked of the target.
+    /// A redirect's target is not allowed. No request was sent to it.
     #[error("refused to follow a redirect from {url}: {refused}")]
     RedirectRefused { url: String, refused: NotAllowed },
     #[error("{url} redirected more than {max} times; use the file's direct URL")]
@@ -63,7 +65,7 @@ pub enum Error {
     WebPage { url: String },
     #[error("{list} has no digest for {url}")]
     NotPublished { url: String, list: String },
-    /// What this host's configuration says of origins cannot be used.
+    /// A setting in this host's `[origins]` configuration is invalid.
     #[error("invalid `origins.{key}`: {why}")]
     Reach { key: &'static str, why: String },
     #[error("{url} is larger than the limit of {size_max} bytes")]
@@ -76,7 +78,7 @@ pub enum Error {
     },
     #[error("the transfer of {url} timed out after {deadline:?}")]
     DeadlinePassed { url: String, deadline: Duration },
-    /// Another download of the same artifact is under way on this host.
+    /// Another download of the same artifact is in progress on this host.
     #[error("another download is already writing {}", .path.display())]
     Busy { path: PathBuf },
     #[error("SHA-256 mismatch for {}: expected {expected}, found {found}", .path.display())]
@@ -105,23 +107,25 @@ pub enum Error {
         end: u64,
         length: u64,
     },
-    /// A symbolic link, a directory, a device, or a file with more than one name.
+    /// The path has the wrong file type, such as a symbolic link, a directory, a device or a file
+    /// with several hard links.
     #[error("{} {why}", .path.display())]
     NotPlain { path: PathBuf, why: &'static str },
-    /// The new file cannot be given what the installed file has.
+    /// The installed binary's owner, mode or an extended attribute could not be set on the new
+    /// file.
     #[error("failed to preserve the {what} on {}", .path.display())]
     AttributeNotKept {
         path: PathBuf,
         what: String,
         source: std::io::Error,
     },
-    /// Between its check and its use.
+    /// The file changed between its verification and its use.
     #[error(
         "{} was modified by another process during installation",
         .path.display()
     )]
     ChangedUnderneath { path: PathBuf },
-    /// Nothing was done.
+    /// The deadline for the swap has passed. The installed binary is unchanged.
     #[error("the restart permit expired before the binary was replaced")]
     TooLate,
     #[error("the test run of {} {outcome}: {output}", .path.display())]
@@ -133,7 +137,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// Stable, snake_case: which rule was broken.
+    /// Returns a stable `snake_case` code that identifies the error.
     pub const fn code(&self) -> &'static str {
         match self {
             Self::Staging(_) | Self::Applying(_) => "file_unusable",
@@ -163,6 +167,7 @@ impl Error {
         }
     }
 
+    /// Returns the failure class that is reported for this error.
     pub fn class(&self) -> Class {
         match self {
             Self::Staging(error) | Self::Applying(error) if error.is_disk_full() => Class::DiskFull,
@@ -194,7 +199,7 @@ impl Error {
         }
     }
 
-    /// The same act may succeed later with nothing changed by an operator.
+    /// Whether the same operation may succeed later without operator action.
     pub fn is_worth_a_retry(&self) -> bool {
         match self {
             Self::Origin { trouble, .. } => trouble.passes(),
@@ -212,7 +217,7 @@ impl Error {
             | Self::NotPublished { .. }
             | Self::Reach { .. }
             | Self::TooLarge { .. }
-            // What arrived whole, and is something else, is that also next time.
+            // The download was complete, so a retry would fetch the same wrong content.
             | Self::DigestMismatch { .. }
             | Self::Archive { .. }
             | Self::NotElf { .. }

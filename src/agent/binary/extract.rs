@@ -1,4 +1,5 @@
-//! All of an archive as files: what it says of names, links and devices is followed inside one directory, or refused.
+//! Unpacks a whole archive into a directory, for multi-file releases. Rejects special files and any
+//! entry that would be written outside the directory.
 
 #[cfg(test)]
 mod tests;
@@ -16,7 +17,7 @@ use super::copy::Steady;
 use super::source::RELEASE_MAX;
 use crate::agent::files;
 
-/// Into an empty directory.
+/// Unpacks `archive` into `directory`, which must be empty.
 pub fn extract(archive: &File, directory: &Path) -> io::Result<()> {
     let mut file = archive;
     file.seek(SeekFrom::Start(0))?;
@@ -62,7 +63,7 @@ fn zip<R: Read + Seek>(mut zip: ZipArchive<R>, directory: &Path) -> io::Result<(
     Ok(())
 }
 
-/// `tar` itself sees to it that nothing is written outside.
+/// Unpacks a tar stream. `unpack_in` also refuses to write outside `directory`.
 fn tar(unpacked: &mut dyn Read, directory: &Path) -> io::Result<()> {
     let mut left = RELEASE_MAX;
     let mut tar = tar::Archive::new(Bounded {
@@ -93,7 +94,8 @@ fn tar(unpacked: &mut dyn Read, directory: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Not through a link either that was unpacked before.
+/// Whether `name` resolves to a path inside `directory`, taking into account symbolic links that
+/// were unpacked earlier.
 fn is_inside(directory: &Path, name: &Path) -> bool {
     if name.is_absolute() || name.components().any(|part| part == Component::ParentDir) {
         return false;

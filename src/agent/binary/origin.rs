@@ -1,4 +1,8 @@
-//! Origins: the URLs from which the cluster lets artifacts come, of web servers or of files on this host.
+//! Downloads from origins: the web servers and local files that the cluster's allow list permits as
+//! release sources.
+//!
+//! Redirects are followed here instead of in `reqwest`, so that each hop is checked against the
+//! allow list and gets only the headers that are configured for its URL.
 
 use std::time::Duration;
 
@@ -21,30 +25,45 @@ use crate::base::address::without_secrets;
 use crate::base::ids::NodeName;
 use crate::plans::origins::{NotAllowed, Origins, same_origin, taker};
 
-/// A release page, its store and a load balancer's hop or two; more is a loop.
+/// Enough for a release page, its object store and a load balancer or two. More indicates a loop.
 const REDIRECTS_MAX: usize = 5;
-/// While an origin is away in the middle of a file; how long in all is up to the pace that is asked of it.
+/// Delay between attempts to resume an interrupted download. The transfer's minimum rate limits how
+/// long the attempts continue.
 const ASKED_AGAIN: Duration = Duration::from_secs(1);
 
-/// Fetches from allowed origins, and follows a redirect to another one only where the list covers that too.
+/// Downloads releases from an allow list of origins, over HTTP, over HTTPS or from `file://` URLs.
+///
+/// A redirect to a different origin is followed only if the list also allows the target, and never
+/// from HTTPS to HTTP. Pass the client to `download_binary`.
 pub struct Client {
     http: reqwest::Client,
     origins: Origins,
     proxies: Proxies,
     headers: Vec<Header>,
-    /// From a request to the head of its answer.
+    /// How long to wait for the response headers.
     patience: Duration,
 }
 
-/// One artifact at its origin.
+/// The allowed URL of one artifact, usable as an `ArtifactSource`.
 pub struct Origin<'a> {
     client: &'a Client,
     url: Url,
-    /// As logs and errors show it.
+    /// The URL without secrets, for logs and errors.
     shown: String,
 }
 
 impl Client {
+    /// Creates a client that downloads only from `origins`.
+    ///
+    /// The second argument holds the `[origins]` settings for the proxy, CA file and request
+    /// headers. Pass `&Default::default()` to use the environment's proxy variables and the
+    /// system's CA certificates. `connect_timeout` limits each connection attempt, and the response
+    /// headers must arrive within 1.5 times that.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the proxy address is invalid, if the CA file or the headers file is
+    /// unreadable or malformed, or if the HTTP client cannot be created.
     pub fn new(origins: Origins, reach: &Reach, connect_timeout: Duration) -> Result<Self, Error> {
         let proxies = reach.proxies(|name| std::env::var(name).ok());
         let build = |trust| {
@@ -53,7 +72,7 @@ impl Client {
                 .connect_timeout(connect_timeout);
             Ok::<_, Error>(proxies.apply(builder)?.build())
         };
-        // A host without any authority can still fetch over http and from files.
+        // A host with no CA certificates can still download over plain HTTP and from files.
         let http = match build(reach.trust()?)? {
             Ok(http) => Ok(http),
             Err(_) => build(Trust::Nobody)?,
@@ -74,8 +93,15 @@ impl Client {
         })
     }
 
-    /// The artifact's size, where its origin tells it. One that knows no HEAD is asked for the file, and hung up on
-    /// after the head of its answer.
+    /// Returns the size in bytes of the file at `url`, or `None` if the origin does not report it.
+    ///
+    /// If the server rejects `HEAD` or omits the length, this sends a `GET` and closes the
+    /// connection after the response headers.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the URL or a redirect is not allowed, if the server is unreachable or
+    /// responds with an error status, or if a local file is inaccessible.
     pub async fn size(&self, url: &str) -> Result<Option<u64>, Error> {
         let origin = self.at(url)?;
         if origin.taker().is_some() {
@@ -103,7 +129,11 @@ impl Client {
         }
     }
 
-    /// Refused when the URL is not of an allowed origin.
+    /// Checks `url` against the allow list and returns it as a download source. Sends no request.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the URL is invalid or not allowed.
     pub fn at(&self, url: &str) -> Result<Origin<'_>, Error> {
         Ok(Origin {
             client: self,
@@ -112,7 +142,7 @@ impl Client {
         })
     }
 
-    /// One request, without what it may lead to, for what comes after `from` bytes.
+    /// Sends one request for the content from byte offset `from`, without following redirects.
     async fn send(&self, method: Method, url: &Url, from: u64) -> Result<Response, Trouble> {
         let request = self.http.request(method, url.clone());
         let mut request = request.headers(headers_for(&self.headers, url));
@@ -149,12 +179,12 @@ impl ArtifactSource for Origin<'_> {
 }
 
 impl Origin<'_> {
-    /// The node whose member took it from a person.
+    /// For an `upload://` URL, returns the node that received the upload.
     pub fn taker(&self) -> Option<NodeName> {
         taker(&self.url)
     }
 
-    /// The answer that has the file, wherever redirects led.
+    /// Sends a request and follows redirects until it gets a successful response.
     async fn ask(&self, method: Method, from: u64) -> Result<Response, Error> {
         let mut url = self.url.clone();
         for _ in 0..=REDIRECTS_MAX {
@@ -175,7 +205,8 @@ impl Origin<'_> {
         })
     }
 
-    /// Where a redirect leads. What is none is refused.
+    /// Returns the target of a redirect. Fails if the response is not a redirect or the target is
+    /// not allowed.
     fn next(&self, from: &Url, answer: &Response) -> Result<Url, Error> {
         let status = answer.status();
         let location = answer.headers().get(LOCATION);
@@ -206,6 +237,7 @@ impl Origin<'_> {
         })
     }
 
+    /// Streams the file over HTTP, and resumes with a range request if the connection breaks.
     async fn fetch(&self, to: &mut Transfer) -> Result<(), Error> {
         let mut response = to.paced(self.ask(Method::GET, 0)).await??;
         to.expect(response.content_length())?;
@@ -219,7 +251,8 @@ impl Origin<'_> {
                 Ok(None) => return Ok(()),
                 Err(error) => error,
             };
-            // One that breaks off again without a byte more does so for good.
+            // Resume only if the last attempt made progress. Otherwise treat the failure as
+            // permanent.
             let from = to.size();
             let goes_on = from > broke_off;
             broke_off = from;
@@ -237,7 +270,8 @@ impl Origin<'_> {
         }
     }
 
-    /// What comes after `from` bytes, as soon as the origin is there again; `None`: it only gives whole files.
+    /// Requests the content from byte offset `from`, and retries while the origin is unreachable.
+    /// Returns `None` if the origin rejects or ignores the range request.
     async fn rest(&self, from: u64) -> Option<Response> {
         loop {
             let answer = match self.ask(Method::GET, from).await {
@@ -255,6 +289,7 @@ impl Origin<'_> {
         }
     }
 
+    /// Streams the local file of a `file://` URL.
     async fn read(&self, to: &mut Transfer) -> Result<(), Error> {
         let source = self.url.to_file_path().map_err(|()| NotAllowed {
             url: self.shown.clone(),
@@ -266,7 +301,7 @@ impl Origin<'_> {
             .map_err(Error::Staging)?;
         let metadata = file.metadata().await.map_err(at("stat", &source));
         let metadata = metadata.map_err(Error::Staging)?;
-        // A device or a pipe could give bytes for ever.
+        // A device or a pipe could produce data forever.
         if !metadata.is_file() {
             return Err(Error::UrlNotAllowed(NotAllowed {
                 url: self.shown.clone(),

@@ -1,4 +1,5 @@
-//! Files that are what their name says: regular, no link, and with one name only.
+//! Opens and identifies plain files: regular files that are not symbolic links and have exactly one
+//! hard link. The install path must be one, so that renaming over it really replaces the binary.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -12,6 +13,7 @@ use super::{Error, verify};
 use crate::agent::files::at;
 use crate::base::digest::Digest;
 
+/// Hashes the plain file at `path`. Returns `None` if it does not exist.
 pub(super) fn digest_at(path: &Path) -> Result<Option<Digest>, Error> {
     let Some(file) = open_plain(path)? else {
         return Ok(None);
@@ -21,7 +23,8 @@ pub(super) fn digest_at(path: &Path) -> Result<Option<Digest>, Error> {
         .map_err(io_at("read", path))
 }
 
-/// Opens a regular file that has one name and is no link. `None`: there is nothing.
+/// Opens a plain file, and fails if it changes between the check and the open. Returns `None` if it
+/// does not exist.
 pub(super) fn open_plain(path: &Path) -> Result<Option<File>, Error> {
     let Some(seen) = plain(path)? else {
         return Ok(None);
@@ -40,7 +43,8 @@ pub(super) fn open_plain(path: &Path) -> Result<Option<File>, Error> {
     Ok(Some(file))
 }
 
-/// Which regular file of one name the path is. `None`: there is nothing.
+/// Returns the identity of the plain file at `path`, or `None` if it does not exist. Any other kind
+/// of file is an error.
 pub(super) fn plain(path: &Path) -> Result<Option<Identity>, Error> {
     let metadata = match fs::symlink_metadata(path) {
         Ok(metadata) => metadata,

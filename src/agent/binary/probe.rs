@@ -1,5 +1,5 @@
-//! The probe: the new binary is run once, harmlessly, to see that it runs on this host at all.
-//! Only a staged binary is probed.
+//! Runs a staged (already verified) binary once with harmless arguments, to check that it can start
+//! on this host. This catches problems such as a missing shared library before the node is drained.
 
 use std::fs::File;
 use std::io;
@@ -15,19 +15,20 @@ use crate::agent::files::{self, at};
 use crate::agent::lock::ExecutorLock;
 use crate::agent::session::{self, ResourceLimits};
 
-/// Enough of its words to tell why it failed.
+/// How many bytes from the end of the output to include in an error.
 const OUTPUT_MAX: usize = 2048;
 
+/// The arguments and limits for a test run of a new binary.
 #[derive(Debug, Clone)]
 pub struct Probe {
-    /// Without the program itself, as in `["--help"]`.
+    /// The arguments without the program name, such as `["--help"]`.
     pub arguments: Vec<String>,
     pub time_box: Duration,
     pub limits: ResourceLimits,
 }
 
 impl Probe {
-    /// Generous for a program that prints a text and ends.
+    /// Uses limits that are generous for a program that prints some text and exits.
     pub fn new(arguments: Vec<String>) -> Self {
         Self {
             arguments,
@@ -38,15 +39,16 @@ impl Probe {
                 address_space_bytes: Some(16 << 30),
                 open_files: Some(256),
                 file_size_bytes: Some(16 << 20),
-                // The kernel counts all of the user's threads, the running database's too.
+                // This limit counts all of the user's threads, including the running database's.
                 processes: Some(4096),
                 core_bytes: Some(0),
             },
         }
     }
 
-    /// Runs `binary` with an empty environment in a session of its own; afterwards nothing of it runs.
-    /// The child holds `lock`, so that no later executor acts while it lives.
+    /// Runs `binary` in a new session with an empty environment, and then kills anything left in
+    /// its process group. The child inherits `lock`, so a restarted daemon cannot begin an action
+    /// while it is alive.
     pub async fn run(&self, binary: &Path, lock: Option<&ExecutorLock>) -> Result<(), Error> {
         let failed = |outcome: String, output: &File| Error::ProbeFailed {
             path: binary.to_owned(),
@@ -108,7 +110,7 @@ impl Probe {
     }
 }
 
-/// A daemon that starts after this one's death finds the probe by this note.
+/// Records the child's process group in the lock, so that a restarted daemon can find it.
 async fn note(lock: Option<&ExecutorLock>, leader: Option<u32>) -> Result<(), Error> {
     match lock {
         Some(lock) => lock.note_acting(leader).await.map_err(Error::Staging),
@@ -125,6 +127,7 @@ fn outcome_of(status: ExitStatus) -> String {
     }
 }
 
+/// Returns the end of the captured output.
 fn last_words(output: &File) -> String {
     let length = output.metadata().map_or(0, |metadata| metadata.len());
     let mut bytes = vec![0; OUTPUT_MAX];
@@ -156,7 +159,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_program_that_ends_well_passes_in_an_empty_environment() {
-        // The shell itself sets PWD and the like; what the test's own environment has must be gone.
+        // The shell sets a few variables itself, such as `PWD`. Those of the test process must be
+        // absent.
         probe("test -z \"$CARGO_MANIFEST_DIR$HOME$USER\"", LONG)
             .await
             .unwrap();
@@ -182,7 +186,8 @@ mod tests {
         let error = probe(&script, Duration::from_secs(1)).await.unwrap_err();
         assert!(error.to_string().contains("timed out after"), "{error}");
         let pid = std::fs::read_to_string(&file).unwrap();
-        // A signal takes a moment. An orphan that nobody has reaped yet still has an entry, as a zombie.
+        // Signal delivery takes a moment. An orphan that has not been reaped still appears as a
+        // zombie.
         let runs = || {
             let stat = std::fs::read_to_string(format!("/proc/{}/stat", pid.trim()));
             stat.is_ok_and(|stat| !stat.contains(") Z "))

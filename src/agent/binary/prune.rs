@@ -1,4 +1,5 @@
-//! Binaries that nobody needs any more. Which are needed is known by whoever holds the ledger.
+//! Removes unused binaries and abandoned partial downloads from a directory. The caller decides
+//! which binaries are still needed, based on the host's ledger.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -9,10 +10,12 @@ use super::Error;
 use crate::agent::files::{self, at};
 use crate::base::digest::Digest;
 
-/// A download that gets nothing for a minute ends. What it leaves when it is broken off, or its daemon dies, may be large.
+/// A partial file that has not been written for this long is abandoned, because a stalled download
+/// fails within a minute. A cancelled download or a daemon crash can leave a large one behind.
 const GIVEN_UP_AFTER: Duration = Duration::from_secs(3_600);
 
-/// Removes from `directory` all binaries but the `kept` newest and those that are `needed`. Gives how many. Blocking.
+/// Removes the binaries in `directory` other than the `needed` ones and the newest of the rest, and
+/// returns how many it removed. Blocking.
 pub fn prune(directory: &Path, needed: &BTreeSet<Digest>, kept: usize) -> Result<usize, Error> {
     let mut found: Vec<(SystemTime, PathBuf)> = Vec::new();
     let entries = fs::read_dir(directory).map_err(at("list", directory));
@@ -24,7 +27,7 @@ pub fn prune(directory: &Path, needed: &BTreeSet<Digest>, kept: usize) -> Result
         if name.to_str().is_some_and(is_half) && age > Some(GIVEN_UP_AFTER) {
             files::remove_durably(&entry.path()).map_err(Error::Applying)?;
         }
-        // What has another name is being written, or is not ours.
+        // A file that is not named after a digest is still being written, or is not ours.
         let Some(digest) = digest else { continue };
         if let (false, Ok(modified)) = (needed.contains(&digest), modified) {
             found.push((modified, entry.path()));

@@ -1,5 +1,8 @@
-//! How this host reaches origins: by which proxy, whom it trusts there, and with which headers. All of it is for
-//! origins alone: neither the database nor another member ever meets it.
+//! The host's `[origins]` configuration: the proxy, CA certificates and request headers for release
+//! downloads, and the host's own policy for releases.
+//!
+//! The network settings apply only to origins (release servers). They are never used for
+//! connections to the database or to other members.
 
 use std::fmt;
 use std::num::NonZeroUsize;
@@ -17,46 +20,50 @@ use crate::base::address::without_secrets;
 use crate::base::duration::Millis;
 use crate::plans::origins::Origins;
 
-/// As configured. What the files hold is read anew for each download.
+/// The `[origins]` section of the configuration. The files that it names are read again for each
+/// download.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Reach {
-    /// `http://user:password@host:port`. Absent: as `HTTPS_PROXY`, `HTTP_PROXY` and `ALL_PROXY` say. `NO_PROXY` counts
-    /// in either case.
+    /// Proxy URL, as `http://user:password@host:port`. Defaults to `HTTPS_PROXY`, `HTTP_PROXY` or
+    /// `ALL_PROXY`. `NO_PROXY` applies in both cases.
     pub proxy: Option<String>,
-    /// Certificates to trust beside the system's authorities: an origin's own, or that of who signed it.
+    /// Certificates to trust in addition to the system's CAs: an origin's own certificate or its
+    /// issuer's.
     pub ca_file: Option<PathBuf>,
-    /// Lines of `https://host/ Name: value`; a header is sent to its own host and no other.
+    /// A file of `https://host/ Name: value` lines. Each header is sent only to the host on its
+    /// line.
     pub headers_file: Option<PathBuf>,
-    /// This host also runs releases that nobody signed, though the cluster trusts a release repository.
+    /// Allows unsigned releases on this host, even if the cluster trusts a release repository.
     pub allow_unsigned: bool,
-    /// Files with the public keys of those who build releases from their source.
+    /// Public key files of the builders that reproduce releases from source.
     pub builders: Vec<PathBuf>,
-    /// Of so many of them a release needs the certificate; all where absent.
+    /// How many of the `builders` must have certified a release. Defaults to all of them.
     pub builders_needed: Option<NonZeroUsize>,
-    /// Files with the public keys of those who verify that a release was built in a trusted execution environment: one of
-    /// them must say so.
+    /// Public key files of verifiers. One of them must attest that a release was built in a trusted
+    /// execution environment.
     pub tee_verifiers: Vec<PathBuf>,
-    /// A file with the digests of the programs that you built yourself, as `sha256sum` prints them: no other signed release
-    /// runs here.
+    /// A file that lists the digests of the binaries that you built yourself, in `sha256sum`
+    /// format. This host runs no other signed release.
     pub rebuilt: Option<PathBuf>,
-    /// So many earlier programs stay on this host, each for a way back to it; 4 where absent.
+    /// How many previous binaries this host keeps for rollbacks. Defaults to 4.
     pub releases_kept: Option<NonZeroUsize>,
-    /// `false`: this host sends releases to no other, whatever it has. It still takes them from the others.
+    /// If `false`, this host does not serve releases to other members. It still fetches releases
+    /// from them.
     pub shares: Option<bool>,
-    /// How often the leader asks the release repository what is new; 5m where absent.
+    /// How often the leader polls the release repository. Defaults to 5 minutes.
     pub look_every: Option<Millis>,
 }
 
-/// Which origins are asked by which proxy.
+/// The effective proxy for each URL scheme. An empty string means no proxy.
 pub struct Proxies {
     http: String,
     https: String,
-    /// Hosts that are asked without one.
+    /// Comma-separated hosts that bypass the proxy.
     direct: String,
 }
 
-/// A secret, and whose it is.
+/// A secret request header, and the URLs that it may be sent to.
 #[derive(Clone)]
 pub struct Header {
     of: Origins,
@@ -69,7 +76,8 @@ impl Reach {
         self.proxy = self.proxy.as_deref().map(without_secrets);
     }
 
-    /// `variable`: the environment's.
+    /// Resolves the proxies from the configuration and the environment. `variable` looks up an
+    /// environment variable.
     pub fn proxies(&self, variable: impl Fn(&str) -> Option<String>) -> Proxies {
         let said = |name: &str| variable(name).or_else(|| variable(&name.to_ascii_lowercase()));
         let proxy_for = |name| {
@@ -79,7 +87,7 @@ impl Reach {
         Proxies {
             http: proxy_for("HTTP_PROXY"),
             https: proxy_for("HTTPS_PROXY"),
-            // No proxy leads back to this host.
+            // A proxy cannot reach this host's loopback addresses.
             direct: format!(
                 "localhost,127.0.0.0/8,::1,{}",
                 said("NO_PROXY").unwrap_or_default()
@@ -87,6 +95,7 @@ impl Reach {
         }
     }
 
+    /// Returns the certificates to trust for HTTPS origins.
     pub fn trust(&self) -> Result<Trust, Error> {
         let Some(path) = &self.ca_file else {
             return Ok(Trust::System);
@@ -96,6 +105,7 @@ impl Reach {
         Ok(Trust::Named(Named::beside_system(&pem).map_err(refused)?))
     }
 
+    /// Reads and parses `headers_file`.
     pub fn headers(&self) -> Result<Vec<Header>, Error> {
         let Some(path) = &self.headers_file else {
             return Ok(Vec::new());
@@ -121,7 +131,7 @@ impl Proxies {
         Ok(builder)
     }
 
-    /// `host:port` of the proxy by which this URL is asked.
+    /// Returns the `host:port` of the proxy for `url`, or `None` for a direct connection.
     pub fn towards(&self, url: &Url) -> Option<String> {
         let rules = Matcher::builder();
         let rules = rules.http(&self.http).https(&self.https).no(&self.direct);
@@ -130,7 +140,7 @@ impl Proxies {
     }
 }
 
-/// A proxy's address may hold a password.
+/// Omits the proxy URL, which may contain a password.
 impl fmt::Debug for Reach {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Reach")
@@ -148,7 +158,7 @@ impl fmt::Debug for Reach {
     }
 }
 
-/// What is said to this URL, whichever redirect led there.
+/// Selects the headers that may be sent to `url`. Called again for each redirect target.
 pub fn headers_for(headers: &[Header], url: &Url) -> HeaderMap {
     let own = headers.iter().filter(|header| header.of.covers(url));
     own.map(|header| (header.name.clone(), header.value.clone()))
@@ -161,7 +171,7 @@ fn read_headers(path: &Path) -> Result<Vec<Header>, String> {
     let lines = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
     lines
         .map(|(number, line)| {
-            // The line itself is a secret.
+            // Do not quote the line in the error, because it contains a secret.
             header(line)
                 .ok_or_else(|| format!(", line {number}: expected `https://host/ Name: value`"))
         })
@@ -171,7 +181,7 @@ fn read_headers(path: &Path) -> Result<Vec<Header>, String> {
 fn header(line: &str) -> Option<Header> {
     let (place, header) = line.split_once(char::is_whitespace)?;
     let (name, value) = header.split_once(':')?;
-    // What is said to every host is no secret any more.
+    // Reject a bare scheme such as `https://`, which would send the secret to every host.
     let of = Origins::parse([place])
         .ok()
         .filter(|_| !place.ends_with("://"))?;
@@ -198,7 +208,6 @@ mod tests {
         reach.proxies(variable).towards(&url)
     }
 
-    /// `proxy_and_private_ca`
     #[test]
     fn proxy_and_private_ca_the_configured_proxy_comes_before_the_environments() {
         let none = Reach::default();

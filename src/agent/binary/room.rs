@@ -1,4 +1,5 @@
-//! Whether a directory's disk has room, in bytes and in files. Nothing is reserved or removed here.
+//! Checks that a directory is writable and has enough free bytes and inodes. These checks reserve
+//! no space and delete nothing.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -8,14 +9,15 @@ use rustix::fs::Access;
 use super::Error;
 use crate::agent::files::errno_at;
 
-/// What is free for a process without special rights.
+/// An amount of disk space, in bytes and inodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Room {
     pub bytes: u64,
-    /// `u64::MAX` where the file system counts none.
+    /// `u64::MAX` if the file system has no inode limit.
     pub inodes: u64,
 }
 
+/// Returns the space that is available to an unprivileged process in `directory`.
 pub fn room(directory: &Path) -> Result<Room, Error> {
     let found = rustix::fs::statvfs(directory)
         .map_err(errno_at("check the free space in", directory))
@@ -30,14 +32,15 @@ pub fn room(directory: &Path) -> Result<Room, Error> {
     })
 }
 
-/// Whether files can be made there at all; a file system that is read-only has room, too.
+/// Fails if files cannot be created in `directory`. This is a separate check because a read-only
+/// file system also reports free space.
 pub fn require_writable(directory: &Path) -> Result<(), Error> {
     rustix::fs::access(directory, Access::WRITE_OK | Access::EXEC_OK)
         .map_err(errno_at("write to", directory))
         .map_err(Error::Applying)
 }
 
-/// Refuses when less is free than is needed.
+/// Fails if `directory` has fewer free bytes or inodes than requested.
 pub fn require_room(directory: &Path, bytes: u64, inodes: u64) -> Result<(), Error> {
     let free = room(directory)?;
     if free.bytes >= bytes && free.inodes >= inodes {
@@ -50,7 +53,7 @@ pub fn require_room(directory: &Path, bytes: u64, inodes: u64) -> Result<(), Err
     }))
 }
 
-/// A disk that has less free than is needed.
+/// The details of a failed disk space check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Shortage {
     pub directory: PathBuf,

@@ -1,5 +1,9 @@
-//! Binaries from other members: one host reads the origin, and the others take the file from each other while it
-//! arrives. Whoever receives it checks its digest, so a member is trusted no more than an origin.
+//! Distributes binaries between members, so that only one host downloads a release from its origin.
+//!
+//! The nodes form a binary tree. The root downloads from the origin, and every other host streams
+//! the file from its parent while it is still arriving there. Each receiver verifies the digest, so
+//! a member is trusted no more than an origin. This file has both the fetching and the serving
+//! side.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -23,40 +27,41 @@ use crate::agent::link::Link;
 use crate::base::digest::Digest;
 use crate::base::ids::NodeName;
 
-/// Encrypting it must not hold up a heartbeat.
+/// Maximum size of one piece. Encrypting it must not delay a Raft heartbeat.
 const PIECE_MAX: usize = 256 << 10;
-/// An asker that has all there is waits here for more, and is then told that there is none yet.
+/// How long a request waits for more bytes to arrive before it gets an empty piece.
 const MORE_WITHIN: Duration = Duration::from_secs(1);
 const LOOK_EVERY: Duration = Duration::from_millis(20);
-/// Whoever has nothing of it by then is left out.
+/// How long to wait for a member to start its own download before trying another source.
 const BEGINS_WITHIN: Duration = Duration::from_secs(5);
 const ASKED_AGAIN: Duration = Duration::from_millis(200);
-/// Whether it has a binary. Who is silent is passed over.
+/// How long a member has to report whether it has a binary. An unresponsive member is skipped.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(1);
 const ASKED_AT_ONCE: usize = 32;
-/// An offset behind the end of every release: the piece there is empty, and its size says whether the whole file is here.
+/// An offset past the end of any release. The piece at this offset has no bytes, and its `size`
+/// shows whether the member has the complete file.
 pub const BEHIND_ALL: u64 = RELEASE_MAX;
 
-/// Some bytes of a binary that a member has, or is getting.
+/// A range of bytes from a file that a member has or is still downloading.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Piece {
-    /// Empty: there are no more yet.
+    /// Empty if no more bytes are available yet.
     pub bytes: Bytes,
-    /// Of the whole, once it is there.
+    /// The size of the whole file, or `None` while it is still being downloaded.
     pub size: Option<u64>,
 }
 
-/// What a host fetches, by its digest.
+/// The file that a host fetches, identified by its digest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Wanted {
-    /// It may arrive in an archive, and is taken out.
+    /// A binary. If it arrives in an archive, it is extracted.
     Program(Digest),
-    /// The archive as it is.
+    /// An archive that is stored as it is, for a multi-file release.
     Archive(Digest),
 }
 
 impl Wanted {
-    /// `archive`: what is to be unpacked whole.
+    /// Selects `archive` if the release is unpacked as a whole, and the binary otherwise.
     pub const fn of(program: Digest, archive: Option<Digest>) -> Self {
         match archive {
             Some(archive) => Self::Archive(archive),
@@ -71,10 +76,11 @@ impl Wanted {
     }
 }
 
-/// What is being fetched by this process, and where to: a half file alone does not say whether more will come.
+/// This process's active downloads, by destination path. A `.part` file alone does not show whether
+/// more bytes will arrive, because a crash may have left it behind.
 static ARRIVING: Mutex<BTreeMap<PathBuf, Wanted>> = Mutex::new(BTreeMap::new());
 
-/// Until it is dropped.
+/// Registers a download as active until it is dropped.
 struct Arrives(PathBuf);
 
 impl Arrives {
@@ -95,7 +101,8 @@ fn arriving<T>(act: impl FnOnce(&mut BTreeMap<PathBuf, Wanted>) -> T) -> T {
     act(&mut ARRIVING.lock().unwrap_or_else(PoisonError::into_inner))
 }
 
-/// Brings a binary into `directory`: from another member where one has it or is getting it, else from its origin.
+/// Fetches a file into `directory`. Tries this node's parent in the tree, then any member that has
+/// the complete file, and finally the origin at `url`.
 pub async fn fetch(
     link: &dyn Link,
     client: &Client,
@@ -107,7 +114,8 @@ pub async fn fetch(
     let _arrives = Arrives::at(directory, wanted);
     let expected = wanted.digest();
     let end = Instant::now() + limits.deadline;
-    // Whoever is slow on purpose leaves time for the next.
+    // Give a member only part of the remaining time, so that a deliberately slow one leaves time
+    // for the next source.
     let within = |part: u32| Limits {
         deadline: end.saturating_duration_since(Instant::now()) / part,
         ..limits.clone()
@@ -127,7 +135,8 @@ pub async fn fetch(
             done => return done,
         }
     }
-    // What lies in the cluster is not fetched anew, and its origin may not be reached from here.
+    // Prefer a copy in the cluster. It saves a download, and this host may be unable to reach the
+    // origin.
     if let Some(found) = any_of(link, &left_out, directory, expected, &within(2)).await? {
         return Ok(found);
     }
@@ -145,7 +154,8 @@ pub async fn fetch(
     })
 }
 
-/// Brings a binary of before from any member that kept it: a host that was set up anew has no backups of its own.
+/// Fetches a previous binary from any member that has it. A rebuilt host has no backups of its own
+/// to roll back to.
 pub async fn found(
     link: &dyn Link,
     directory: &Path,
@@ -156,7 +166,8 @@ pub async fn found(
     found.await.ok().flatten()
 }
 
-/// From whichever member has the whole of it, or this host itself. `None`: nobody has. An error: no other would help.
+/// Returns the local copy, or fetches the file from any member that has all of it. Returns `None`
+/// if no member could provide it, and an error only for a local problem.
 async fn any_of(
     link: &dyn Link,
     left_out: &[NodeName],
@@ -193,13 +204,13 @@ async fn any_of(
     Ok(None)
 }
 
-/// Of what only arrives there, nobody knows the size yet.
+/// Whether the member has the complete file. A member that is still downloading reports no size.
 async fn has_it(link: &dyn Link, name: &NodeName, digest: Digest) -> bool {
     let answer = timeout(ANSWERS_WITHIN, link.piece(name, digest, BEHIND_ALL)).await;
     matches!(answer, Ok(Ok(Piece { size: Some(_), .. })))
 }
 
-/// No other source would help.
+/// Whether the error is a problem on this host, which another source would not fix.
 fn is_own(error: &Error) -> bool {
     matches!(
         error,
@@ -207,7 +218,8 @@ fn is_own(error: &Error) -> bool {
     )
 }
 
-/// What lies in these directories of the binary from `offset` on. `None`: it is not here, and is not coming.
+/// Serves a piece of the file with this digest, starting at `offset`. Downloads go to the first of
+/// `directories`. Returns `None` if the file is neither present nor being downloaded.
 pub async fn piece(directories: [&Path; 2], digest: Digest, offset: u64) -> Option<Piece> {
     let whole = directories.map(|directory| directory.join(digest.to_string()));
     let part = files::beside(&whole[0], ".", ".part");
@@ -224,6 +236,7 @@ pub async fn piece(directories: [&Path; 2], digest: Digest, offset: u64) -> Opti
     }
 }
 
+/// Reads from the complete file if there is one, and otherwise from the active download. Blocking.
 fn lies(whole: &[PathBuf], part: &Path, arrives: Option<Wanted>, offset: u64) -> Option<Piece> {
     if let Some(file) = whole.iter().find_map(|path| File::open(path).ok()) {
         let size = file.metadata().ok()?.len();
@@ -232,9 +245,9 @@ fn lies(whole: &[PathBuf], part: &Path, arrives: Option<Wanted>, offset: u64) ->
         return Some(Piece { bytes, size });
     }
     let is_program = matches!(arrives?, Wanted::Program(_));
-    // Where it is about to be made, there is nothing yet.
+    // The download may not have created its file yet.
     let bytes = match File::open(part) {
-        // What is wanted of an archive is not taken out yet.
+        // Do not serve an archive's bytes to a member that wants the binary inside it.
         Ok(file) if !(is_program && archive::is_one(&file)) => read(&file, offset)?,
         _ => Bytes::new(),
     };
@@ -248,7 +261,7 @@ fn read(file: &File, offset: u64) -> Option<Bytes> {
     Some(bytes.into())
 }
 
-/// Another member as a source.
+/// Fetches a file from another member, piece by piece.
 struct Member<'a> {
     link: &'a dyn Link,
     name: &'a NodeName,
@@ -256,7 +269,8 @@ struct Member<'a> {
 }
 
 impl Member<'_> {
-    /// The member may have heard of the plan a moment later.
+    /// Requests a piece. The first one is retried, because the member may learn of the plan
+    /// slightly later than this host.
     async fn piece(&self, offset: u64) -> Result<Piece, Error> {
         let end = Instant::now() + BEGINS_WITHIN;
         loop {
@@ -300,8 +314,9 @@ impl ArtifactSource for Member<'_> {
     }
 }
 
-/// From whom a node takes a binary: `None` reads the origin. Each has two others behind it at most, so that no host
-/// and no link carries more than twice the file, however many there are.
+/// Returns the parent of `own` in the distribution tree, or `None` if it must download from the
+/// origin. Each node has at most two children, so no host sends the file more than twice, whatever
+/// the cluster's size.
 pub fn sender<'a>(nodes: &[&'a NodeName], own: &NodeName) -> Option<&'a NodeName> {
     let place = nodes.iter().position(|name| *name == own)?;
     let before = place.checked_sub(1)? / 2;

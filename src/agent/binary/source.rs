@@ -1,5 +1,8 @@
-//! Where the bytes of an artifact come from. Whoever takes them checks their digest, so a source is trusted with
-//! nothing but time, and that only as long as it sends.
+//! The `ArtifactSource` trait, and the size and speed limits that apply to every transfer.
+//!
+//! An artifact (a binary or an archive) comes from an origin, another member or an upload. The
+//! receiver verifies its digest, so a source need not be trusted. The worst that it can do is waste
+//! time, and the limits bound that.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -11,10 +14,11 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::Error;
 
-/// In bytes, of a file and of all that an archive holds: a few kilobytes can stand for more than any disk has room for.
+/// Maximum size in bytes of a release, both as a file and unpacked. A few kilobytes of compressed
+/// data could otherwise fill any disk.
 pub const RELEASE_MAX: u64 = 4 << 30;
 
-/// Bytes that this process has received since it began, of one kind of source.
+/// Counts the bytes that this process has received from one kind of source, for the metrics.
 pub struct Received {
     pub source: &'static str,
     bytes: AtomicU64,
@@ -35,18 +39,19 @@ impl Received {
     }
 }
 
+/// A place that an artifact's bytes can be read from.
 pub trait ArtifactSource: Send + Sync {
-    /// Where what it sends is counted.
+    /// Returns the byte counter for this kind of source.
     fn received(&self) -> &'static Received;
 
-    /// For errors and logs.
+    /// Returns the name to show in errors and logs.
     fn name(&self) -> &str;
 
-    /// Sends every byte, in order.
+    /// Pushes all of the artifact's bytes into the transfer, in order.
     fn send<'a>(&'a self, to: &'a mut Transfer) -> BoxFuture<'a, Result<(), Error>>;
 }
 
-/// All of something small.
+/// Reads a small artifact into memory.
 pub async fn whole(source: &dyn ArtifactSource, limits: &Limits) -> Result<Vec<u8>, Error> {
     let (chunks, mut inbox) = mpsc::channel(1);
     let mut transfer = Transfer::new(source, limits, chunks);
@@ -69,13 +74,19 @@ pub async fn whole(source: &dyn ArtifactSource, limits: &Limits) -> Result<Vec<u
     sent.map(|()| bytes)
 }
 
+/// Size and time limits for one download.
+///
+/// The default allows 4 GiB and 30 minutes, and requires at least 64 KiB/s in every 30-second
+/// window.
 #[derive(Debug, Clone)]
 pub struct Limits {
-    /// In bytes.
+    /// Maximum size of the download, in bytes.
     pub size_max: u64,
-    /// In bytes per second, over each `window`: what sends less is given up.
+    /// Minimum average rate in each `window`, in bytes per second. A slower download is aborted.
     pub slowest_rate: u64,
+    /// The period over which `slowest_rate` is measured.
     pub window: Duration,
+    /// Maximum duration of the whole download.
     pub deadline: Duration,
 }
 
@@ -90,7 +101,8 @@ impl Default for Limits {
     }
 }
 
-/// One artifact under way: what sends too much, or too slowly, is cut off.
+/// A transfer in progress. Forwards chunks to the receiver, and fails if the source sends too much
+/// or too slowly.
 pub struct Transfer {
     from: String,
     counted: &'static Received,
@@ -98,6 +110,7 @@ pub struct Transfer {
     chunks: mpsc::Sender<Bytes>,
     size: u64,
     window_end: Instant,
+    /// Bytes received in the current rate window.
     received: u64,
 }
 
@@ -114,12 +127,13 @@ impl Transfer {
         }
     }
 
-    /// Of what came until now.
+    /// Returns the number of bytes received so far.
     pub const fn size(&self) -> u64 {
         self.size
     }
 
-    /// Before the first byte, where the source knows its size.
+    /// Fails if `size` exceeds the limit. A source that knows its size calls this before it sends
+    /// anything.
     pub fn expect(&self, size: Option<u64>) -> Result<(), Error> {
         if size > Some(self.limits.size_max) {
             return Err(Error::TooLarge {
@@ -130,7 +144,7 @@ impl Transfer {
         Ok(())
     }
 
-    /// Waits for the source, as long as it keeps its pace.
+    /// Awaits `step`, and fails if the transfer falls below the minimum rate in the meantime.
     pub async fn paced<T>(&mut self, step: impl Future<Output = T>) -> Result<T, Error> {
         let mut step = std::pin::pin!(step);
         loop {
@@ -141,7 +155,7 @@ impl Transfer {
         }
     }
 
-    /// False: nobody wants more.
+    /// Forwards a chunk. Returns `false` if the receiver is gone and the source should stop.
     pub async fn push(&mut self, chunk: Bytes) -> Result<bool, Error> {
         let bytes = chunk.len() as u64;
         self.size += bytes;
@@ -154,6 +168,7 @@ impl Transfer {
         Ok(self.chunks.send(chunk).await.is_ok())
     }
 
+    /// Checks the rate of the window that just ended and starts the next one.
     fn next_window(&mut self) -> Result<(), Error> {
         let least = self.limits.slowest_rate as f64 * self.limits.window.as_secs_f64();
         if (self.received as f64) < least {

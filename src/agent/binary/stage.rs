@@ -1,4 +1,5 @@
-//! Staging: the fetched file becomes a program that may be run here. Verified before it is read.
+//! Stages a downloaded file: verifies that it is a binary for this host and makes it executable.
+//! The digest is checked before any of the content is parsed.
 
 use std::fs::{File, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -10,14 +11,30 @@ use super::{Error, elf, verify};
 use crate::agent::files::{self, at};
 use crate::base::digest::Digest;
 
+/// A verified, executable binary.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Staged {
+    /// The binary's location.
     pub path: PathBuf,
+    /// The binary's SHA-256 digest.
     pub digest: Digest,
+    /// The binary's size in bytes.
     pub size: u64,
 }
 
-/// Checks digest, wholeness and machine through one descriptor, and makes the file executable.
+/// Verifies the binary at `path` and makes it executable (mode 0755), without moving it.
+///
+/// Checks that the SHA-256 digest is `expected` and that the file is a complete 64-bit ELF
+/// executable for this host's architecture. All steps use one file descriptor, so they apply to the
+/// same file even if `path` is replaced. The binary is not run.
+///
+/// # Errors
+///
+/// Returns an error if:
+///
+/// - the digest does not match
+/// - the file is not an ELF executable, is truncated, or is built for another architecture
+/// - the file cannot be read, or its mode cannot be set
 pub async fn stage_binary(path: &Path, expected: &Digest) -> Result<Staged, Error> {
     let (path, expected) = (path.to_owned(), *expected);
     files::off_runtime(move || stage(path, &expected)).await
@@ -81,7 +98,7 @@ mod tests {
         assert_eq!(
             mode & 0o111,
             0,
-            "a refused file stays without execute permission"
+            "a rejected file must not become executable"
         );
     }
 }

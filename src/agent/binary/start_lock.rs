@@ -1,5 +1,9 @@
-//! Keeps an installed program from being started before its turn: it lies there without the right to be executed. That holds
-//! under every process manager, over a reboot, and while this daemon is dead. A note beside it has the mode that it gets back.
+//! The start lock prevents the installed binary from starting early by removing its execute
+//! permission.
+//!
+//! It is used when the start must wait for a hard fork, a data copy or a restore. It works under
+//! every process manager, survives a reboot and holds while the daemon is down. A lock file next to
+//! the binary records the mode to restore. All functions here block.
 
 use std::fs::{File, Permissions};
 use std::io;
@@ -11,14 +15,14 @@ use crate::agent::install::Install;
 
 const EXECUTE: u32 = 0o111;
 
-/// Blocking, like all here.
+/// Whether the lock file exists and the installed binary is not executable.
 pub fn is_locked(install: &Install) -> bool {
     let is_plain = |mode| mode & EXECUTE == 0;
     note(install).exists() && installed_mode(install).is_some_and(is_plain)
 }
 
-/// Gives the file that is about to be installed its mode; `true`: that changed it. It was written with the mode of the
-/// installed one, which may be locked itself.
+/// Locks or unlocks `next`, the file that is about to be installed, and returns whether its mode
+/// changed. `next` inherited the mode of the installed binary, which may itself be locked.
 pub(super) fn set(install: &Install, next: &File, locked: bool) -> Result<bool, Error> {
     let path = install.program();
     let present = next.metadata().map_err(at("stat", path))?;
@@ -43,12 +47,13 @@ pub(super) fn set(install: &Install, next: &File, locked: bool) -> Result<bool, 
     Ok(wanted != present)
 }
 
-/// The program that is installed already.
+/// Locks the binary that is already installed.
 pub fn lock(install: &Install) -> Result<(), Error> {
     let path = install.program();
     set(install, &File::open(path).map_err(at("open", path))?, true).map(drop)
 }
 
+/// Restores the installed binary's execute permission and removes the lock file.
 pub fn unlock(install: &Install) -> Result<(), Error> {
     if let Some(mode) = noted(install)?.filter(|_| is_locked(install)) {
         let path = install.program();
@@ -58,7 +63,7 @@ pub fn unlock(install: &Install) -> Result<(), Error> {
     tidy(install)
 }
 
-/// Removes the note of a lock that is over, or never came about.
+/// Removes the lock file if the lock was released or never took effect.
 pub(super) fn tidy(install: &Install) -> Result<(), Error> {
     match note(install).exists() && !is_locked(install) {
         true => files::remove_durably(&note(install)),
@@ -80,7 +85,8 @@ fn note(install: &Install) -> PathBuf {
     files::beside(install.replaced(), "", ".locked-by-aegis-updates")
 }
 
-/// Whoever may write the note decides no more than who may execute the file.
+/// Returns the mode to restore. Only the execute bits are taken from the lock file, so write access
+/// to that file cannot be used to set other bits, such as set-UID.
 fn noted(install: &Install) -> Result<Option<u32>, Error> {
     let text = files::read_if_present(&note(install))?.unwrap_or_default();
     let text = String::from_utf8_lossy(&text);
@@ -102,7 +108,8 @@ mod tests {
     use crate::agent::binary::{apply_before, apply_binary, discard, prepare};
     use crate::base::digest::Digest;
 
-    /// Every order of two swaps, of which the second may come too late.
+    /// Covers every locked and unlocked combination of two swaps, where the second may miss its
+    /// deadline.
     #[tokio::test]
     async fn a_locked_program_cannot_start_and_gets_its_own_mode_back() {
         for case in 0..8 {

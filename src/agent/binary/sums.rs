@@ -1,5 +1,6 @@
-//! `SHA256SUMS`, as release pages have it beside their files: what a file's digest should be, by the word of whoever
-//! serves both.
+//! Looks up a release's digest in the `SHA256SUMS` file that is published next to it.
+//!
+//! The same server provides both files, so the digest is only as trustworthy as that server.
 
 use std::time::Duration;
 
@@ -11,7 +12,8 @@ use crate::base::address::without_secrets;
 use crate::base::digest::Digest;
 
 const NAME: &str = "SHA256SUMS";
-/// A line has a hundred bytes, and no release a thousand files. Somebody waits for the answer.
+/// A line is about 100 bytes and a release has fewer than 1,000 files. The timeouts are short
+/// because a client is waiting for the response.
 const LIMITS: Limits = Limits {
     size_max: 1 << 20,
     slowest_rate: 1 << 10,
@@ -19,7 +21,7 @@ const LIMITS: Limits = Limits {
     deadline: Duration::from_secs(5),
 };
 
-/// Of the file at `url`.
+/// Returns the digest that the `SHA256SUMS` file in the same directory lists for `url`.
 pub async fn published_digest(client: &Client, url: &str) -> Result<Digest, Error> {
     let unnamed = |list: &str| Error::NotPublished {
         url: without_secrets(url),
@@ -32,7 +34,8 @@ pub async fn published_digest(client: &Client, url: &str) -> Result<Digest, Erro
     listed(&String::from_utf8_lossy(&text), name).ok_or_else(|| unnamed(list.as_str()))
 }
 
-/// `None` also where the list names the file twice, with two digests.
+/// Finds the digest of `name` in a checksum list. Returns `None` if the file is not listed, or is
+/// listed with an invalid digest or with conflicting digests.
 fn listed(text: &str, name: &str) -> Option<Digest> {
     let mut found = None;
     for line in text.lines().filter(|line| names(line, name)) {
@@ -45,7 +48,8 @@ fn listed(text: &str, name: &str) -> Option<Digest> {
     found
 }
 
-/// `DIGEST  file`, `DIGEST *./file`, or `SHA256 (file) = DIGEST`.
+/// Whether `line` is the entry for `name`, in one of the forms `DIGEST  file`, `DIGEST *./file` or
+/// `SHA256 (file) = DIGEST`.
 fn names(line: &str, name: &str) -> bool {
     let tagged = line
         .strip_prefix("SHA256 (")

@@ -1,4 +1,5 @@
-//! Why an origin gave nothing: each cause in its own words, with what helps.
+//! Classifies failed HTTP requests to an origin (a release server), so that each error message
+//! names the cause and a remedy.
 
 use std::error::Error;
 use std::io;
@@ -6,6 +7,7 @@ use std::time::Duration;
 
 use url::Url;
 
+/// Why a request to an origin or a transfer from another source failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Trouble {
     #[error(
@@ -40,7 +42,7 @@ pub enum Trouble {
 }
 
 impl Trouble {
-    /// `proxy`: by which `url` was asked.
+    /// Classifies a failed request for `url`. `proxy` is the proxy that it was sent through.
     pub fn of(error: &reqwest::Error, url: &Url, proxy: Option<String>) -> Self {
         let host = url.host_str().unwrap_or_default().to_owned();
         let mut causes = Vec::new();
@@ -56,7 +58,7 @@ impl Trouble {
                 rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer) => {
                     Self::UnknownIssuer { host }
                 }
-                // One that signed itself, as `openssl req -x509` makes them.
+                // A self-signed certificate, as `openssl req -x509` creates by default.
                 rustls::Error::InvalidCertificate(_) if why.contains("CaUsedAsEndEntity") => {
                     Self::UnknownIssuer { host }
                 }
@@ -68,7 +70,7 @@ impl Trouble {
             return Self::Other { why };
         }
         let at = called(url, proxy.as_deref());
-        // The crate below has no type for these.
+        // The HTTP client exposes no error types for these cases, so match on the message.
         let said = |what: &str| texts.iter().any(|text| text.starts_with(what));
         match proxy {
             Some(proxy) if said("tunnel error: proxy auth") => return Self::ProxyLogin { proxy },
@@ -81,7 +83,8 @@ impl Trouble {
             .iter()
             .find_map(|cause| cause.downcast_ref::<io::Error>());
         match kind.map(io::Error::kind) {
-            // Else its name server was silent, which is no word about the name.
+            // A temporary failure means that the DNS server did not respond. The name may still
+            // exist.
             _ if said("dns error") && !why.contains("Temporary") => Self::NoSuchName {
                 host: proxy.unwrap_or(host),
             },
@@ -90,7 +93,7 @@ impl Trouble {
         }
     }
 
-    /// The same request may succeed later with nothing changed by an operator.
+    /// Whether the same request may succeed later without operator action.
     pub fn passes(&self) -> bool {
         match self {
             Self::Refused { .. }
@@ -106,7 +109,7 @@ impl Trouble {
     }
 }
 
-/// To whom a connection is made for this URL.
+/// Names the endpoint that a request for `url` connects to: the proxy, or `host:port`.
 pub fn called(url: &Url, proxy: Option<&str>) -> String {
     let host = url.host_str().unwrap_or_default();
     match (proxy, url.port_or_known_default()) {
@@ -116,7 +119,7 @@ pub fn called(url: &Url, proxy: Option<&str>) -> String {
     }
 }
 
-/// What helps against an answer that is no file.
+/// Returns advice to append to the message for an HTTP error status, or an empty string.
 pub fn hint(status: u16, proxy: Option<&str>) -> String {
     match (status, proxy) {
         (401 | 403, _) => "; set `origins.headers_file` if the server requires a token, or check whether a signed URL has expired".to_owned(),
@@ -129,7 +132,8 @@ pub fn hint(status: u16, proxy: Option<&str>) -> String {
     }
 }
 
-/// An `io::Error` passes over the error that it holds when it is asked for its source.
+/// Finds a TLS error inside nested `io::Error`s. Walking `source()` would miss it, because
+/// `io::Error::source` skips the error that it wraps.
 fn tls<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> {
     let held = error
         .downcast_ref::<io::Error>()

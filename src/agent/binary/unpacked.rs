@@ -1,5 +1,8 @@
-//! Releases of several files: each lies unpacked beside the link that leads to the installed one, under the digest of its
-//! program. Putting one in place, or back, is one rename of that link.
+//! Stores multi-file releases, for hosts that set `database.release_link`.
+//!
+//! That symbolic link points to the installed release's directory. Each release is unpacked into a
+//! store next to the link, in a directory named after its binary's digest. An update or a rollback
+//! is then one atomic rename of the link.
 
 #[cfg(test)]
 mod tests;
@@ -16,12 +19,13 @@ use crate::agent::files::{self, at};
 use crate::agent::install::Install;
 use crate::base::digest::Digest;
 
-/// While an archive is being unpacked.
+/// Name of the temporary directory that an archive is unpacked into.
 const PART: &str = "part";
-/// The program's directory may lie that deep in an archive.
+/// How deep inside an archive the release's root directory may be.
 const DEPTH_MAX: usize = 3;
 
-/// Unpacks the archive, unless this release lies there already. Gives the path of its program. Blocking.
+/// Unpacks `archive` into the store, unless the release is already there, and returns the path of
+/// its binary. Blocking.
 pub fn unpack(archive: &Path, install: &Install, program: &Digest) -> Result<PathBuf, Error> {
     let Some(place) = install.releases() else {
         return Err(Error::NotPlain {
@@ -64,7 +68,7 @@ pub fn unpack(archive: &Path, install: &Install, program: &Digest) -> Result<Pat
     Ok(there)
 }
 
-/// To where the link leads now. Blocking.
+/// Returns the directory that the release link currently points to. Blocking.
 pub fn root(install: &Install) -> Result<PathBuf, Error> {
     let link = install.replaced();
     let is_link = fs::symlink_metadata(link).map_err(io("stat", link))?;
@@ -77,7 +81,8 @@ pub fn root(install: &Install) -> Result<PathBuf, Error> {
     link.canonicalize().map_err(io("follow", link))
 }
 
-/// What lies there now can be put back later, wherever that is. Blocking.
+/// Adds the installed release to the store, so that a rollback can find it by digest. A directory
+/// outside the store is recorded as a symbolic link. Blocking.
 pub fn remember(install: &Install) -> Result<(), Error> {
     let Some(place) = install.releases() else {
         return Ok(());
@@ -91,13 +96,13 @@ pub fn remember(install: &Install) -> Result<(), Error> {
     if known.exists() {
         return Ok(());
     }
-    // A link that leads nowhere any more.
+    // Remove a dangling link, which `exists` reports as absent.
     remove(&known)?;
     symlink(&root, &known).map_err(io("create", &known))?;
     files::sync_parent(&known).map_err(Error::Staging)
 }
 
-/// The directory of a release that lies here. Blocking.
+/// Returns the directory of the stored release whose binary has this digest. Blocking.
 pub fn root_of(program: &Digest, install: &Install) -> Result<PathBuf, Error> {
     remember(install)?;
     let place = install.releases().unwrap_or_default();
@@ -105,8 +110,9 @@ pub fn root_of(program: &Digest, install: &Install) -> Result<PathBuf, Error> {
     whole.canonicalize().map_err(io("follow", &whole))
 }
 
-/// Removes all but the `kept` newest, those that are `needed`, and the installed one. Of directories that somebody else made
-/// only the note goes. Gives how many. Blocking.
+/// Removes stored releases other than the installed one, the `needed` ones and the newest of the
+/// rest, and returns how many it removed. For a directory outside the store, only the link to it is
+/// removed. Blocking.
 pub fn prune(install: &Install, needed: &BTreeSet<Digest>, kept: usize) -> Result<usize, Error> {
     let Some(place) = install.releases().filter(|place| place.exists()) else {
         return Ok(0);
@@ -130,12 +136,13 @@ pub fn prune(install: &Install, needed: &BTreeSet<Digest>, kept: usize) -> Resul
         .iter()
         .take(surplus)
         .try_for_each(|(_, _, path)| remove(path))?;
-    // Only an empty one can be removed so: then nothing of ours is left.
+    // Succeeds only if the store is empty, so that nothing of ours is left behind.
     let _ = fs::remove_dir(&place);
     Ok(surplus)
 }
 
-/// In which directory of the archive the release begins: most have one that is called like it.
+/// Searches an unpacked archive for the release's root: the directory that has the expected binary
+/// at the configured relative path. Most archives wrap it in a directory named after the release.
 fn root_with(
     directory: &Path,
     install: &Install,
@@ -161,7 +168,8 @@ fn root_with(
     Ok(None)
 }
 
-/// Everything gets its owner and lasts. A link may not lead out of the release: what is there is not what was verified.
+/// Recursively sets the owner of `path` and syncs it. Rejects a symbolic link that is broken or
+/// points outside `root`, because its target is not part of the verified archive.
 fn settle(path: &Path, root: &Path, owner: Option<(u32, u32)>) -> Result<(), Error> {
     let known = fs::symlink_metadata(path).map_err(io("stat", path))?;
     if let Some((user, group)) = owner.filter(|owner| *owner != (known.uid(), known.gid())) {

@@ -1,4 +1,5 @@
-//! A program that a person sends to this host, from where the other members take it.
+//! Receives a binary that an operator uploads to this host. The other members then fetch it from
+//! here.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -17,9 +18,10 @@ use super::{Error, require_room};
 use crate::base::digest::Digest;
 
 const NAME: &str = "the uploaded file";
-/// Of what is not wanted.
+/// How long to keep reading and discarding the rest of a request body that is not needed.
 const TAKEN_FOR: Duration = Duration::from_secs(60);
 
+/// The body of an upload request, with its declared size in bytes.
 pub struct Upload {
     size: u64,
     bytes: Mutex<BoxStream<'static, Result<Bytes, String>>>,
@@ -33,9 +35,9 @@ impl Upload {
         }
     }
 
-    /// Lays it beside what this host downloads, if it is what it is said to be.
+    /// Stores the upload in `directory` under its digest, if that digest is `expected`.
     pub async fn keep(self, directory: &Path, expected: &Digest) -> Result<PathBuf, Error> {
-        // A plan also puts it in place.
+        // Installing the binary later needs space for a second copy.
         let needed = self.size.saturating_mul(2);
         let kept = match require_room(directory, needed, 2) {
             Ok(()) => download_from(&self, directory, expected, &Limits::default()).await,
@@ -45,7 +47,8 @@ impl Upload {
         kept.map(|kept| kept.path)
     }
 
-    /// Whoever is in the middle of sending hears no answer.
+    /// Reads and discards the rest of the body. A client that is still sending would not receive
+    /// the response.
     pub async fn pass_over(&self) {
         let rest = async {
             let mut bytes = self.bytes.lock().await;

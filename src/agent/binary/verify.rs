@@ -1,4 +1,7 @@
-//! The SHA-256 of files: read from a descriptor, so that what is checked is what is used.
+//! Computes and caches the SHA-256 digests of files.
+//!
+//! Files are hashed through an open descriptor, so the caller can use exactly the file that was
+//! verified, even if its path is replaced in the meantime.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, Metadata};
@@ -16,12 +19,12 @@ use super::Error;
 use crate::agent::files::{self, at};
 use crate::base::digest::Digest;
 
-/// Large enough that the system calls cost nothing beside the hashing.
+/// Large enough that the cost of system calls is negligible compared to hashing.
 const CHUNK: usize = 256 * 1024;
-/// Executables of one database and its predecessors; beyond this the cache starts anew.
+/// Cache capacity, enough for a database's current and previous binaries. A full cache is cleared.
 const DIGESTS_MAX: usize = 64;
 
-/// The whole file behind a descriptor, whose position does not move.
+/// Hashes the whole file without moving its cursor.
 pub fn digest_of(file: &File) -> io::Result<Digest> {
     let mut hasher = Sha256::new();
     let mut chunk = vec![0; CHUNK];
@@ -37,7 +40,13 @@ pub fn digest_of(file: &File) -> io::Result<Digest> {
     }
 }
 
-/// Reads the file again and compares.
+/// Reads the file at `path` and checks that its SHA-256 digest is `expected`.
+///
+/// The file is hashed on every call, on a blocking thread.
+///
+/// # Errors
+///
+/// Returns an error if the file cannot be read or its digest differs from `expected`.
 pub async fn verify_sha256(path: &Path, expected: &Digest) -> Result<(), Error> {
     let (path, expected) = (path.to_owned(), *expected);
     files::off_runtime(move || verify(&path, &expected)).await
@@ -57,8 +66,8 @@ pub(super) fn verify(path: &Path, expected: &Digest) -> Result<(), Error> {
     }
 }
 
-/// By what a file is known again without reading it. Nobody can set the time of the last change (`ctime`)
-/// back, so bytes that changed show.
+/// Metadata that identifies one version of a file without reading it. The change time (`ctime`)
+/// cannot be set back, so any modification produces a different value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Identity {
     device: u64,
@@ -83,16 +92,17 @@ impl Identity {
         }
     }
 
-    /// Whether a change from now on would show. The kernel stamps changes with a clock that ticks every few
-    /// milliseconds, and some file systems keep whole seconds: two changes within a tick look like one.
+    /// Whether the clock has moved past the file's change time, so that a later write would be
+    /// detected. The kernel's timestamps advance only every few milliseconds, and some file systems
+    /// store whole seconds. Two writes within one tick are indistinguishable.
     fn is_past(&self) -> bool {
         let now = clock_gettime(ClockId::RealtimeCoarse);
         now.tv_sec != self.changed_s || (self.changed_ns != 0 && now.tv_nsec != self.changed_ns)
     }
 }
 
-/// The file's digest, and the identity that stands for it: bytes that change later give another. `None` when
-/// they changed while they were read.
+/// Hashes the file and returns the identity that the digest is valid for. Any later write changes
+/// that identity. The identity is `None` if the file changed while it was being read.
 pub(super) fn digest_at_rest(file: &File) -> io::Result<(Digest, Option<Identity>)> {
     let identity = Identity::of(&file.metadata()?);
     while !identity.is_past() {
@@ -107,28 +117,30 @@ pub(super) fn digest_at_rest(file: &File) -> io::Result<(Digest, Option<Identity
     Ok((digest, rested.then_some(identity)))
 }
 
-/// A file that was read whole, for whoever needs its digest and not a minute of a slow disk.
+/// A digest and the identity of the file that it was computed from. Passed to another process so
+/// that it need not hash the file again, which can take a minute on a slow disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Known {
     identity: Identity,
     pub digest: Digest,
 }
 
-/// Digests of files that are asked for again and again, such as the executable of a running process.
+/// Caches the digests of files that are checked repeatedly, such as a running process's executable.
 #[derive(Debug, Default)]
 pub struct Digests {
     known: Mutex<BTreeMap<Identity, Arc<Mutex<Option<Digest>>>>>,
 }
 
 impl Digests {
-    /// The digest of `path`, hashed only when the file is another one than last time. Blocking.
+    /// Returns the digest of `path`, and hashes the file only if it is not cached or has changed.
+    /// Blocking.
     pub fn of_path(&self, path: &Path) -> Result<Digest, files::Error> {
         let file = File::open(path).map_err(at("open", path))?;
         self.of_file(&file).map_err(at("read", path))
     }
 
-    /// Who asks while the file is being read waits for that reading: on a slow disk a second one would
-    /// only make both slower.
+    /// Returns the digest of an open file. Concurrent callers wait for the first one's result,
+    /// because a second read would only slow both down on a slow disk.
     pub fn of_file(&self, file: &File) -> io::Result<Digest> {
         let identity = Identity::of(&file.metadata()?);
         let entry = self.entry(identity);
@@ -149,7 +161,8 @@ impl Digests {
         Arc::clone(known.entry(identity).or_default())
     }
 
-    /// Of the file there, if it was read before and has this digest. Blocking, and quick.
+    /// Returns the cache entry for the file at `path`, if there is one and it has this digest.
+    /// Blocking, but never reads the file's content.
     pub fn known_at(&self, path: &Path, digest: &Digest) -> Option<Known> {
         let identity = Identity::of(&fs::symlink_metadata(path).ok()?);
         let entry = self.entry(identity);
@@ -158,17 +171,18 @@ impl Digests {
         Some(Known { identity, digest })
     }
 
-    /// A rename changes a file's identity, and none of its bytes: who renamed it need not have it read again.
+    /// Caches the digest of a file that the caller has just renamed. A rename changes the file's
+    /// identity but not its content, so it need not be hashed again.
     pub(super) fn learn(&self, renamed: &File, digest: Digest) -> io::Result<()> {
         let identity = Identity::of(&renamed.metadata()?);
         self.trust(Known { identity, digest });
         Ok(())
     }
 
-    /// On the word of somebody who has read it.
+    /// Caches a digest that was computed elsewhere, without verifying it.
     pub fn trust(&self, Known { identity, digest }: Known) {
         let entry = self.entry(identity);
-        // Locked, it is being read already.
+        // If the entry is locked, another thread is already hashing the file.
         if let Ok(mut known) = entry.try_lock() {
             *known = Some(digest);
         }
@@ -204,7 +218,7 @@ mod tests {
         let (theirs, ours) = (Digests::default(), Digests::default());
         let digest = theirs.of_path(&path).unwrap();
         let known = theirs.known_at(&path, &digest).unwrap();
-        // No reading could give this one.
+        // Hashing the file cannot produce this digest, so it must come from the cache.
         let told = Digest::of(b"their word");
         ours.trust(Known {
             digest: told,

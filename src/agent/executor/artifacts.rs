@@ -1,4 +1,5 @@
-//! Effects on binaries: fetched and judged, kept, written beside the install path, renamed over it.
+//! Actions on binaries: staging a release, saving the previous binary, preparing the new one next
+//! to the install path, and swapping it in.
 
 use std::path::PathBuf;
 
@@ -21,15 +22,18 @@ use crate::base::digest::Digest;
 use crate::base::duration::Millis;
 use crate::plans::spec::Binary;
 
-/// Files that one swap makes in a directory: the new one, and one more while it is written.
+/// The number of files that one swap creates in a directory: the new file and a temporary one.
 const INODES_NEEDED: u64 = 2;
-/// Longer than any disk takes that still serves a database. The node can be undrained without it.
+/// The timeout for removing a prepared binary. Any disk that can still serve a database is faster,
+/// and the node can return to rotation even if the removal times out.
 const REMOVED_WITHIN: Millis = Millis::seconds(10);
 
-/// The file beside the install path, in the hands of whoever works on files.
+/// The lock on the files next to the install path. It guards the prepared binary, if there is one.
 type Verified = OwnedMutexGuard<Option<Prepared>>;
 
 impl Executor {
+    /// Does everything for an update that is possible while the node still serves: verifies the
+    /// signature, fetches, checks and test-runs the binary, and prepares it for the swap.
     pub(super) async fn stage(
         &self,
         target: &Binary,
@@ -44,7 +48,8 @@ impl Executor {
         let whole = self.whole(url, signed.as_ref()).await;
         let whole = whole.map_err(|why| Failure::new(FailureKind::Lasting, why))?;
         let fetched = fetching.fetch(url, Wanted::of(target.digest, whole), signed, timeout);
-        // It may take half an hour, and leaves nothing that the next would not begin anew.
+        // A download can take half an hour, so it is cancellable. The next attempt starts from
+        // scratch anyway.
         let fetched = unwanted.run_until_cancelled(fetched).await;
         let fetched = fetched.unwrap_or_else(|| Err(Failure::cancelled()))?;
         let program = match whole {
@@ -59,8 +64,8 @@ impl Executor {
             .run(&staged.path, Some(&self.lock))
             .await
             .map_err(of_binary)?;
-        // The swap writes the new file, and the backup may write the old one: found out now, while
-        // every node still serves.
+        // The swap needs a copy of the new binary, and the backup may need one of the old. Check
+        // for space now, while every node still serves.
         let places = self.places.clone();
         let room = files::off_runtime(move || {
             let beside = files::parent(places.install.replaced());
@@ -69,11 +74,12 @@ impl Executor {
             require_room(&places.backups, staged.size, INODES_NEEDED)
         });
         room.await.map_err(of_binary)?;
-        // Now, while the node serves: it would be out of the balancer for as long otherwise.
+        // Write the copy now, so that it does not add to the time that the node is out of rotation.
         self.prepare(&target.digest, Source::Staged, timeout).await
     }
 
-    /// The first root that the log names is this host's for good, whoever writes to the log later.
+    /// Pins the release repository's root as soon as the log names one. Later log entries cannot
+    /// replace it.
     pub(super) async fn pin(&self) {
         let (repository, _) = self.link.repository();
         if let Some(repository) = &repository
@@ -83,6 +89,8 @@ impl Executor {
         }
     }
 
+    /// Checks that the rollback target is intact on this host, and fetches it from another member
+    /// if not.
     pub(super) async fn check_backup(&self, digest: &Digest) -> Result<Gave, Failure> {
         if self.places.install.link().is_some() {
             return self.is_unpacked(digest).await;
@@ -104,6 +112,7 @@ impl Executor {
         }
     }
 
+    /// Saves the current binary for a rollback, and fails if it does not have this digest.
     pub(super) async fn back_up(&self, digest: &Digest, within: Millis) -> Result<Gave, Failure> {
         let (process, places, digest) = (self.process.clone(), self.places.clone(), *digest);
         let digests = self.digests.clone();
@@ -121,7 +130,8 @@ impl Executor {
                 .await
                 .map_err(of_binary)?;
             if backup.digest == digest {
-                // So that it is known when the next update takes this node from its clients.
+                // Cache the copy's digest now, so that the next update need not hash it while the
+                // node is drained.
                 let kept = kept_durably(&places.backups, &digest, &digests);
                 return kept.await.map(drop).map_err(of_binary);
             }
@@ -135,6 +145,7 @@ impl Executor {
         self.on_files(doing, within, work).await
     }
 
+    /// Writes the binary next to the install path, unless a verified copy is already there.
     pub(super) async fn prepare(
         &self,
         digest: &Digest,
@@ -178,8 +189,10 @@ impl Executor {
         self.on_files(doing, REMOVED_WITHIN, work).await
     }
 
-    /// Work on files cannot be broken off inside a system call. What takes longer than its time is left to
-    /// end by itself, and nothing else begins on these files before it has.
+    /// Runs `work` under the lock on the prepared files, with a timeout.
+    ///
+    /// File I/O cannot be interrupted inside a system call. After a timeout, the work continues in
+    /// the background and keeps the lock, so nothing else touches those files until it finishes.
     async fn on_files<W>(
         &self,
         doing: &str,
@@ -191,7 +204,7 @@ impl Executor {
     {
         let in_turn = async {
             let verified = self.verified.clone().lock_owned().await;
-            // A task is not dropped with whoever waits for it.
+            // A spawned task keeps running if this future is dropped.
             tokio::spawn(work(verified)).await
         };
         match timeout(within.as_duration(), in_turn).await {
@@ -201,7 +214,11 @@ impl Executor {
         }
     }
 
-    /// What `prepare` verified is not read again here: a permit's lease is short, and a binary may be large.
+    /// Renames the prepared binary over the install path. `not_after_ms` is when the restart permit
+    /// expires.
+    ///
+    /// A file that `prepare` verified is not hashed again, because the permit is short and a binary
+    /// can be large.
     pub(super) async fn swap(
         &self,
         digest: &Digest,
@@ -211,7 +228,8 @@ impl Executor {
         let install = &self.places.install;
         let mut verified = self.verified.lock().await;
         if verified.as_ref().map(Prepared::digest) != Some(*digest) {
-            // An earlier daemon prepared it, for a node that is put back: that needs no permit.
+            // A previous daemon process prepared the file for a revert. A revert needs no permit,
+            // so there is time to hash it.
             let installed = installed_durably(install, digest);
             if installed.await.map_err(of_binary)? {
                 return Ok(Gave::Nothing);
@@ -227,7 +245,8 @@ impl Executor {
                 ),
             ));
         };
-        // Under a permit: a node that is merely put back goes on with the data that it has.
+        // Only a swap under a permit waits for a data restore. A reverted node keeps its current
+        // data.
         let awaits_data = not_after_ms.is_some() && self.awaits_data(*digest).await;
         ready
             .set_locked(locked || awaits_data)
@@ -251,8 +270,9 @@ async fn executable(process: &dyn ProcessManager) -> Result<PathBuf, Failure> {
 }
 
 impl Places {
-    /// The named place first. The other serves as well: a plan that takes another back stages what lies
-    /// among the backups, and a file of this digest is this binary wherever it lies.
+    /// Returns the path of a stored binary, preferring the directory that `from` names. The other
+    /// directory is equally valid, because files are identified by digest. For example, a rollback
+    /// plan stages a binary that is among the backups.
     async fn kept(&self, digest: Digest, from: Source) -> PathBuf {
         let staged = self.artifacts.join(digest.to_string());
         let backup = self.backups.join(digest.to_string());

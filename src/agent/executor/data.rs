@@ -1,4 +1,5 @@
-//! Effects on the database's data: they are copied, or put back, while it is down.
+//! Actions on the database's data: running the data checks, and copying or restoring the data
+//! directory or a database backup while the database is stopped.
 
 use tokio_util::sync::CancellationToken;
 
@@ -22,7 +23,8 @@ impl Executor {
         }
     }
 
-    /// Found out while every node still serves.
+    /// Checks that the data directory can be copied. Runs during staging, while every node still
+    /// serves.
     pub(super) async fn could_copy_data(&self) -> Result<(), Failure> {
         let Some(data) = self.places.data.clone() else {
             return Err(Failure::new(
@@ -44,8 +46,8 @@ impl Executor {
         })
     }
 
-    /// What is installed by now would meet data that a newer program wrote: its manager must not start it before they are
-    /// back.
+    /// Whether the installed binary would start on data that a newer binary wrote. If so, the
+    /// process manager must not start it until its data is restored.
     pub(super) async fn must_stay_down(&self) -> bool {
         match self.installed().await {
             Ok(Some(installed)) => self.keeps_data_of(installed).await,
@@ -61,12 +63,14 @@ impl Executor {
         }
     }
 
+    /// Whether a data-directory copy must be restored before this binary starts.
     pub(super) async fn keeps_data_of(&self, program: Digest) -> bool {
         let data = self.places.data.clone();
         off_runtime(move || data.is_some_and(|data| data.is_kept_for(&program))).await
     }
 
-    /// A program is kept as the good one. If it runs, the data that it runs on are its own.
+    /// Called when `good` is saved as the last good binary. If it is running, the current data is
+    /// valid for it, so its old data-directory copy must never be restored.
     pub(super) async fn retire_copy(&self, good: Digest) -> Result<(), Failure> {
         let Some(data) = self.places.data.clone() else {
             return Ok(());
@@ -82,7 +86,7 @@ impl Executor {
         retired.map_err(|error| of_data(error.into()))
     }
 
-    /// Found out while every node still serves.
+    /// Checks that a database backup can be restored. Runs while every node still serves.
     pub(super) async fn could_restore(&self, backup: &str) -> Result<(), Failure> {
         self.local.restorer(backup).await?;
         self.could_stay_down().await
@@ -93,19 +97,21 @@ impl Executor {
         keeps_down.map_err(|error| Failure::new(FailureKind::Lasting, error.to_string()))
     }
 
-    /// A database that runs was started on it, in an earlier life of this daemon.
+    /// Restores a database backup with the restore hook. If the database is running, a previous
+    /// daemon process already restored the backup and started it.
     pub(super) async fn restore(&self, restore: &Restore) -> Result<(), Failure> {
         if self.process.running().await.map_err(of_process)?.is_some() {
             return Ok(());
         }
-        // A second try finds its program installed, and so no swap has locked it.
+        // On a retry the binary is already installed, so no swap has set the start lock.
         let install = self.places.install.clone();
         let locked = off_runtime(move || start_lock::lock(&install)).await;
         locked.map_err(|error| of_data(error.into()))?;
         self.local.restore(restore, &self.lock).await
     }
 
-    /// Before a start. A database that runs keeps its data.
+    /// Copies or restores the data directory as needed before a start. Leaves the data alone if the
+    /// database is already running.
     pub(super) async fn ready_data(
         &self,
         digest: &Digest,

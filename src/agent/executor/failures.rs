@@ -1,4 +1,5 @@
-//! How the host's errors read to the machine: would another try help?
+//! Converts host errors into the `Failure` values that the agent's state machine handles. The
+//! failure's kind tells it whether a retry can help.
 
 use crate::agent::adapter;
 use crate::agent::binary;
@@ -19,7 +20,7 @@ pub fn of_binary(error: binary::Error) -> Failure {
     Failure::new(kind, coded(&with_source(&error), error.code()))
 }
 
-/// What this host may not run.
+/// Treats every trust error as permanent.
 pub fn of_trust(error: &trust::Error) -> Failure {
     Failure::new(
         FailureKind::Lasting,
@@ -27,7 +28,8 @@ pub fn of_trust(error: &trust::Error) -> Failure {
     )
 }
 
-/// The code is for those who search logs, and for programs: the words before it may change.
+/// Appends the stable error code for scripts and log searches. The message itself may change
+/// between versions.
 fn coded(sentence: &str, code: &str) -> String {
     format!("{sentence} ({code})")
 }
@@ -67,7 +69,7 @@ pub fn timed_out(doing: &str, after: Millis) -> Failure {
     )
 }
 
-/// The sentence and its cause: the machine's report is all that an operator far away will see.
+/// Formats an error with its cause, because a remote operator sees only this text.
 fn with_source(error: &(dyn std::error::Error + 'static)) -> String {
     match error.source() {
         Some(source) => format!("{error}: {source}"),

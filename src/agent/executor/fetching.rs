@@ -1,5 +1,5 @@
-//! Releases on their way to this host: with the plan that brings one, or ahead of the hours in which the cluster will roll
-//! one by itself.
+//! Fetches releases to this host, either when a plan stages one or in advance (a prefetch), if the
+//! cluster will roll one automatically in its next maintenance window.
 
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
@@ -19,20 +19,21 @@ use crate::base::duration::Millis;
 use crate::plans::origins::{Origins, archive_at};
 use crate::plans::spec::{Binary, Release};
 
-/// A dead origin is told from a slow one within this.
+/// Distinguishes an unreachable origin from a slow one.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Where that came to nothing. A thousand hosts may try, and there is time.
+/// The interval between prefetch attempts. It is long because a thousand hosts may be retrying and
+/// a prefetch is not urgent.
 const AHEAD_EVERY: Duration = Duration::from_secs(5 * 60);
 const AHEAD_WITHIN: Millis = Millis::seconds(30 * 60);
 
-/// What it takes to fetch, also where nobody waits for it.
+/// The parts of the executor that a download needs, in a form that a background task can own.
 #[derive(Clone)]
 pub(super) struct Fetching {
     link: Arc<dyn Link>,
     places: Places,
 }
 
-/// When it was begun last.
+/// The start time and task of the most recent prefetch.
 pub(super) type Ahead = Option<(Instant, AbortHandle)>;
 
 impl Executor {
@@ -43,6 +44,7 @@ impl Executor {
         }
     }
 
+    /// Starts to prefetch the upcoming release, unless an attempt is running or was made recently.
     pub(super) fn fetch_ahead(&self) {
         let Some(release) = self.link.awaited() else {
             return;
@@ -67,7 +69,7 @@ impl Executor {
         *ahead = Some((Instant::now(), task.abort_handle()));
     }
 
-    /// A plan brings one now.
+    /// Cancels the prefetch, because a plan is about to stage a release.
     pub(super) fn stop_fetching_ahead(&self) {
         let mut ahead = self.ahead.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((_, task)) = ahead.take() {
@@ -77,7 +79,8 @@ impl Executor {
 }
 
 impl Fetching {
-    /// What was signed of it; `None`: nobody has to. An error: it does not run here.
+    /// Verifies that this host may run `target` and returns its signed entry, or `None` if the host
+    /// requires no signature.
     pub async fn admitted(
         &self,
         target: &Binary,
@@ -89,6 +92,8 @@ impl Fetching {
         admitted.map_err(|error| of_trust(&error))
     }
 
+    /// Fetches a release from another member or from its origin. A signed release may not exceed
+    /// its signed size.
     pub async fn fetch(
         &self,
         url: &str,

@@ -1,5 +1,8 @@
-//! What this host's own file has to say to a plan: its checks of a new release, and whom it tells that the node leaves the
-//! balancer or is back.
+//! Runs the hooks and checks that are defined in this host's configuration file.
+//!
+//! Hooks are commands that run when the node is drained or returns to rotation, when a database
+//! backup must be restored, or when a plan names them. Checks decide whether a new release works on
+//! this host. The file is read again for each use.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -19,58 +22,68 @@ use crate::base::duration::Millis;
 use crate::base::ids::NodeName;
 use crate::plans::progress::Step;
 
-/// For a program that is told that the node is back; nothing waits for it longer.
+/// The timeout for the `after_undrain` hook.
 const TELLING_MAX: Duration = Duration::from_secs(10);
+/// The interval between retries of a failed `after_undrain` hook.
 const TOLD_AGAIN: Duration = Duration::from_secs(10);
-/// Clients do without the node meanwhile.
+/// The timeout for `after_drain` and named hooks. It is short because the node may be out of
+/// rotation while they run.
 const HOOK_MAX: Duration = Duration::from_secs(30);
 
-/// Programs with their arguments.
+/// The `[hooks]` section of the configuration. Each hook is a program followed by its arguments.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Hooks {
-    /// Once the node left the balancer, before its database stops. Where it fails, the node goes back as it was.
+    /// Runs after the node is drained and before its database stops. If it fails, the node returns
+    /// to rotation unchanged.
     pub after_drain: Vec<String>,
-    /// Once the node may have traffic again. Where it fails it is run again, and no other node is taken before it worked.
+    /// Runs when the node may receive traffic again. If it fails, it is retried, and no other node
+    /// is updated until it succeeds.
     pub after_undrain: Vec<String>,
-    /// Puts the backup that `BACKUP` names in the place of the data, while the database is down. It may be run again.
+    /// Replaces the data with the database backup named in `BACKUP`, while the database is stopped.
+    /// Must be safe to run again.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub restore: Vec<String>,
-    /// Only for plans that ask for them.
+    /// Hooks that run only for plans that name them.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub named: BTreeMap<NodeName, Named>,
 }
 
-/// What `roll --hook NAME` has run. Both may be run again after a failure, and must stand that.
+/// The commands for `roll --hook NAME`. Both must be idempotent, because they may run again after a
+/// failure.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Named {
-    /// Once the node left the balancer, before its database stops. Where it fails, the node goes back as it was.
+    /// Runs after the node is drained and before its database stops. If it fails, the node returns
+    /// to rotation unchanged.
     pub before: Vec<String>,
-    /// Once the node serves the new release. Where it fails, the release has failed there.
+    /// Runs once the node serves the new release. If it fails, the update fails on this node.
     pub after: Vec<String>,
 }
 
+/// Selects the `before` or `after` command of a named hook.
 #[derive(Debug, Clone, Copy)]
 pub enum When {
     Before,
     After,
 }
 
-/// Reads both from the host's file, as they are now. Blocking.
+/// Loads the current checks and hooks from the configuration file. Blocking.
 pub type Read = Arc<dyn Fn() -> Result<(Checks, Hooks), String> + Send + Sync>;
 
+/// Runs this host's hooks and checks, and remembers their latest failures.
 pub struct Local {
     /// The node's name.
     node: String,
     read: Read,
-    /// What a check said last.
+    /// The failure message from the latest run of the checks.
     objection: Mutex<Option<String>>,
-    /// Why nobody heard that the node is back, and when that was tried.
+    /// When and why the `after_undrain` hook last failed, until it succeeds.
     unheard: Mutex<Option<(Instant, String)>>,
-    /// The plan's `after` hooks have worked. Checks are asked again and again, and those must not run each time.
+    /// Whether the plan's `after` hooks have succeeded. The checks run repeatedly, and the hooks
+    /// must not run with them each time.
     is_finished: Mutex<bool>,
-    /// Who is told twice is told in order.
+    /// Serializes the `after_drain` and `after_undrain` hooks, so that they run in order.
     telling: tokio::sync::Mutex<()>,
 }
 
@@ -86,7 +99,7 @@ impl Local {
         })
     }
 
-    /// One that asks for nothing.
+    /// Returns an instance with no hooks and no checks.
     pub fn silent() -> Arc<Self> {
         Self::new(String::new(), Arc::new(|| Ok(Default::default())))
     }
@@ -96,13 +109,15 @@ impl Local {
         off_runtime(move || read()).await
     }
 
-    /// What needs somebody, at that step of a plan.
+    /// Returns a problem to report to the operator: a failing check during the soak, or a failed
+    /// `after_undrain` hook.
     pub fn trouble(&self, step: Option<Step>) -> Option<String> {
         let objection = || locked(&self.objection).clone();
         let objection = (step == Some(Step::Soaking)).then(objection).flatten();
         objection.or_else(|| locked(&self.unheard).as_ref().map(|(_, why)| why.clone()))
     }
 
+    /// Runs the `after_drain` hook, and cancels any pending retry of `after_undrain`.
     pub async fn tell_drained(&self, within: Millis) -> Result<(), Failure> {
         let _turn = self.telling.lock().await;
         *locked(&self.unheard) = None;
@@ -126,7 +141,8 @@ impl Local {
         })
     }
 
-    /// The program that would restore this backup. The name comes from the log, and ends up in somebody's script.
+    /// Returns the restore hook's command. Rejects a backup name with unsafe characters, because
+    /// the name comes from the Raft log and is passed to an operator's script.
     pub async fn restorer(&self, backup: &str) -> Result<Vec<String>, Failure> {
         let (_, hooks) = self
             .now()
@@ -160,13 +176,15 @@ impl Local {
                 format!("failed to restore database backup {backup}: {error}"),
             )
         })?;
-        // Wherever it wrote: after a power cut the old program starts by itself.
+        // Sync every file system, because the hook may have written anywhere. After a power loss,
+        // the old binary starts automatically and needs the restored data.
         off_runtime(rustix::fs::sync).await;
         tracing::warn!(backup, "restored the database backup");
         Ok(())
     }
 
-    /// Before anything is touched.
+    /// Checks that the plan's named hooks are defined, before the node is changed. Also resets the
+    /// `after` hooks for the new update.
     pub async fn has(&self, names: &[NodeName]) -> Result<(), Failure> {
         *locked(&self.is_finished) = false;
         self.named(names).await.map(drop)
@@ -205,7 +223,8 @@ impl Local {
         found.collect()
     }
 
-    /// Never a reason to keep a node from its clients; but no other node is taken before it worked.
+    /// Runs the `after_undrain` hook. A failure never keeps the node out of rotation, but no other
+    /// node is updated until a retry succeeds.
     pub async fn tell_undrained(&self) {
         let _turn = self.telling.lock().await;
         self.run_after_undrain().await;
@@ -228,24 +247,27 @@ impl Local {
         *locked(&self.unheard) = why.map(|why| (Instant::now(), why));
     }
 
+    /// Retries a failed `after_undrain` hook in the background, if a retry is due.
     pub fn tell_again(self: &Arc<Self>) {
         let is_due = |unheard: &(Instant, String)| unheard.0.elapsed() >= TOLD_AGAIN;
         if locked(&self.unheard).as_ref().is_some_and(is_due) {
             let local = Arc::clone(self);
             tokio::spawn(async move {
                 let _turn = local.telling.lock().await;
-                // The node may have left again while this waited.
+                // The node may have been drained again while this task waited for the lock.
                 if locked(&local.unheard).is_some() {
                     local.run_after_undrain().await;
                 }
             });
-            // Not a second time meanwhile.
+            // Reset the timer so that no second retry is spawned in the meantime.
             if let Some((at, _)) = locked(&self.unheard).as_mut() {
                 *at = Instant::now();
             }
         }
     }
 
+    /// Runs the configured checks and returns the first failure. A failed `after_undrain` hook
+    /// counts as a transient failure.
     async fn asked(&self, within: Millis) -> Result<(), (FailureKind, String)> {
         if let Some((_, why)) = locked(&self.unheard).clone() {
             return Err((FailureKind::Passing, why));
@@ -275,7 +297,7 @@ fn locked<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Executor {
-    /// Everything that the host's own file asks about a new release.
+    /// Runs the plan's `after` hooks once, and then this host's checks of the new release.
     pub(super) async fn check(&self, hooks: &[NodeName], within: Millis) -> Result<Gave, Failure> {
         if !*locked(&self.local.is_finished) {
             self.local.run_named(hooks, When::After).await?;
@@ -293,7 +315,8 @@ impl Executor {
 mod tests {
     use super::*;
 
-    /// A balancer that is fed by the hooks would send clients to a database that is about to stop.
+    /// Otherwise a load balancer that is driven by the hooks would send clients to a database that
+    /// is about to stop.
     #[tokio::test]
     async fn nobody_hears_of_a_return_after_the_node_has_left_again() {
         let directory = tempfile::tempdir().unwrap();
@@ -312,7 +335,8 @@ mod tests {
         let long_ago = Instant::now() - TOLD_AGAIN;
         *locked(&local.unheard) = Some((long_ago, "it failed".to_owned()));
         local.tell_again();
-        // On one thread that task waits for this one, which comes first.
+        // On this single-threaded runtime, the retry task cannot start until this task yields, so
+        // the drain gets the lock first.
         local.tell_drained(Millis::seconds(5)).await.unwrap();
         drop(local.telling.lock().await);
         assert_eq!(std::fs::read_to_string(&heard).unwrap(), "left\n");

@@ -1,5 +1,5 @@
-//! One look at the database: its process, the installed file, and its own word. And the sample that the
-//! leader gets of it. What a look means is the machine's to say.
+//! Probes the database's process, installed binary and health endpoint, and builds the health
+//! sample for the leader. The agent's state machine interprets the results.
 
 use tokio::time::timeout;
 
@@ -20,10 +20,11 @@ use crate::fleet::view::{Remarks, Sample};
 const LOCKED: &str = "the binary is locked until a plan starts the database";
 
 impl Executor {
-    /// `patience` is the database's time to answer.
+    /// Runs one health probe. The duration limits how long the database may take to respond.
     pub(super) async fn probe_database(&self, drained: bool, patience: Millis) -> HealthProbe {
         let at_ms = boot::now_ms();
-        // The process first: what a former one said must not be taken for this one's word.
+        // Identify the process first, so that a response from a previous process is never
+        // attributed to this one.
         let looked = self.look().await;
         let word = self.health(patience).await;
         let (running, installed, unseen) = match looked {
@@ -69,13 +70,16 @@ impl Executor {
         off_runtime(move || start_lock::is_locked(&install)).await
     }
 
+    /// Describes the case that a database responds but its process cannot be found.
     fn hidden(&self) -> String {
         let Places { install, port, .. } = &self.places;
         let path = install.program().display();
         format!("a database is responding, but no process running {path} was found on port {port}")
     }
 
-    /// Whoever gives every host a wrong port must not take every database from its clients.
+    /// Returns a message if the process listens on a port other than the configured one. Such a
+    /// node stays in rotation, because the same wrong port on every host would otherwise drain the
+    /// whole cluster.
     async fn elsewhere(&self, pid: u32) -> Option<String> {
         let port = self.places.port;
         let listens = off_runtime(move || proc::listens_elsewhere(pid, port)).await?;
@@ -85,7 +89,9 @@ impl Executor {
         ))
     }
 
-    /// An error says nothing about the database: the process manager or the disk could not be asked.
+    /// Returns the running process and the installed binary's digest. An error means that the
+    /// process manager or the disk could not be queried, and implies nothing about the database's
+    /// health.
     async fn look(&self) -> Result<(Option<Running>, Option<Digest>), Error> {
         let running = Running::find(&*self.process, &self.digests).await?;
         Ok((running, self.installed().await?))
@@ -96,6 +102,7 @@ impl Executor {
         answered.unwrap_or_else(|_| HealthSample::sick(format!("no response within {patience}")))
     }
 
+    /// Returns the installed binary's digest, or `None` if the file is missing.
     pub(super) async fn installed(&self) -> Result<Option<Digest>, Error> {
         let (digests, path) = (
             self.digests.clone(),
@@ -109,7 +116,7 @@ impl Executor {
         .await
     }
 
-    /// What the leader is told each second. `look` is the newest.
+    /// Builds the health sample that is sent to the leader every second, from the latest `probe`.
     pub(super) async fn sample_of(
         &self,
         ledger: &Ledger,
@@ -123,7 +130,8 @@ impl Executor {
             healthy,
             drained,
         } = probe.database.clone();
-        // The leader counts who serves, and that is the database's own word.
+        // The leader counts the nodes that serve clients. A database that reports healthy counts
+        // even if its process was not found.
         let hidden = probe.unseen.clone().filter(|_| probe.answers);
         let artifacts = self.places.artifacts.clone();
         let room = off_runtime(move || room(&artifacts)).await;

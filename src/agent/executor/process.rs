@@ -1,4 +1,4 @@
-//! Effects on the database's process.
+//! Actions that stop and start the database's process through its process manager.
 
 use crate::agent::binary::start_lock;
 use crate::agent::files::off_runtime;
@@ -13,6 +13,8 @@ use crate::base::digest::Digest;
 use crate::base::duration::Millis;
 
 impl Executor {
+    /// Stops the database. The process manager must not restart it if `stays_down` is set or its
+    /// data must be restored first.
     pub(super) async fn stop(&self, within: Millis, stays_down: bool) -> Result<Gave, Failure> {
         fail_point("stop.before");
         let stays_down = stays_down || self.must_stay_down().await;
@@ -22,6 +24,8 @@ impl Executor {
         Ok(Gave::Nothing)
     }
 
+    /// Releases the start lock, starts the database, and verifies that it runs the binary with this
+    /// digest.
     pub(super) async fn start(
         &self,
         digest: &Digest,
@@ -60,7 +64,8 @@ impl Executor {
     }
 }
 
-/// The database's process, as the machine names it. `kept`: its manager starts it again after a crash.
+/// Converts a process identity to the state machine's `Process`. The flag is whether the process
+/// manager restarts it after a crash.
 pub fn seen(life: Life, kept: bool) -> Process {
     Process {
         pid: life.pid,

@@ -1,4 +1,5 @@
-//! What lies on this host and nobody needs any more: binaries, and a release that was written for a turn that never came.
+//! Periodically removes files that this host no longer needs: old binaries, and a prepared binary
+//! whose update never reached this node.
 
 use std::num::NonZeroUsize;
 use std::sync::PoisonError;
@@ -15,17 +16,20 @@ use crate::base::digest::Digest;
 use crate::plans::origins::archive_at;
 
 const PRUNE_EVERY: Duration = Duration::from_secs(60);
-/// A plan that waits to be executed has staged its release, and maybe the archive in which that came.
+/// Enough for the binary that a pending plan has staged, and the archive that it came in.
 const STAGED_KEPT: usize = 2;
-/// So many releases back a `rollback` of a plan that has ended finds what it goes back to, unless configured.
+/// The default for `origins.releases_kept`: how many previous releases stay available to
+/// `rollback`.
 const BACKUPS_KEPT: usize = 4;
 
 impl Executor {
+    /// Records the binaries that the ledger references, to protect them from pruning.
     pub(super) fn needs(&self, ledger: &Ledger) {
         *self.needed.lock().unwrap_or_else(PoisonError::into_inner) = ledger.needed();
     }
 
-    /// Signed releases that can be rolled next: a person may have carried them here.
+    /// Returns the digests of the signed releases that can be rolled next. They are kept because an
+    /// operator may have uploaded them to a cluster that cannot download them again.
     fn offered(&self) -> impl Iterator<Item = Digest> {
         let (repository, _) = self.link.repository();
         let offers = repository.map(|repository| repository.metadata.offers);
@@ -33,8 +37,9 @@ impl Executor {
         offers.flat_map(|release| archive_at(&release.url).into_iter().chain([release.sha256]))
     }
 
-    /// Now and then, while nobody works on files. A binary lies among the staged ones and, once it ran, among the
-    /// backups: two copies of each release for ever would fill the disk.
+    /// Removes unused binaries if pruning is due and no action is using the files. Each release is
+    /// stored once when it is staged and again as a backup after it has run, so the disk would
+    /// otherwise fill up.
     pub(super) async fn prune(&self) {
         let is_due = |last: &mut Option<Instant>| {
             let due = last.is_none_or(|last| last.elapsed() >= PRUNE_EVERY);
@@ -53,7 +58,7 @@ impl Executor {
             .unwrap_or_else(PoisonError::into_inner)
             .clone();
         if verified.is_none() {
-            // An earlier daemon wrote it.
+            // A previous daemon process may have left a prepared binary.
             *verified = lying(&self.places.install).await.unwrap_or(None);
         }
         if verified

@@ -1,4 +1,5 @@
-//! Effects on what reaches the database: draining, waiting for connections, flushing, and what its peers see.
+//! Actions that concern the database's traffic: draining, waiting for connections to close,
+//! flushing, and asking peers whether the node has rejoined.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,10 +16,11 @@ use crate::agent::process::connections;
 use crate::base::duration::Millis;
 use crate::base::ids::NodeName;
 
-/// The kernel tells nobody that a connection has ended.
+/// Connections are polled, because the kernel sends no notification when one closes.
 const CONNECTIONS_LOOK: Duration = Duration::from_millis(100);
 
 impl Executor {
+    /// Drains the database, and then runs the `after_drain` hook and the plan's `before` hooks.
     pub(super) async fn drain(&self, hooks: &[NodeName], within: Millis) -> Result<Gave, Failure> {
         let peers = self.link.peers();
         timeout(within.as_duration(), self.adapter.drain(&peers))
@@ -36,7 +38,7 @@ impl Executor {
         Ok(Gave::Nothing)
     }
 
-    /// Until nobody is connected. A database that runs no more has no connections.
+    /// Waits until the database has no client connections. A stopped database has none.
     pub(super) async fn wait_drained(&self, within: Millis) -> Result<Gave, Failure> {
         let end = Instant::now() + within.as_duration();
         loop {
@@ -66,7 +68,8 @@ impl Executor {
         Ok(Gave::Nothing)
     }
 
-    /// What every other healthy database says of this node. One that gives no answer is not healthy.
+    /// Asks each healthy peer database when it last saw this node. A peer that does not respond
+    /// counts as unhealthy and is omitted.
     pub(super) async fn ask_peers(&self, within: Millis) -> Result<Gave, Failure> {
         if self.adapter.rejoin_evidence() == RejoinEvidence::Itself {
             return Ok(Gave::Peers(BTreeMap::new()));

@@ -1,4 +1,5 @@
-//! Effects on releases of several files: the whole directory is unpacked and put in place.
+//! Staging and rollback checks for multi-file releases. On a host that sets
+//! `database.release_link`, the whole archive is unpacked and installed as a directory.
 
 use std::fs;
 use std::path::PathBuf;
@@ -12,12 +13,12 @@ use crate::agent::trust::Listed;
 use crate::base::digest::Digest;
 use crate::plans::origins::archive_at;
 
-/// Such a release does not fit on a host that swaps directories.
+/// The error for a single-binary release on a host that installs release directories.
 pub const PROGRAM_ALONE: &str = "the host sets `database.release_link`, but this release is a single binary; roll an archive of the release directory";
 
 impl Executor {
-    /// The archive that is to be unpacked here; `None`: the program is all that is put in place. An error says why this
-    /// release does not fit.
+    /// Returns the digest of the archive to unpack, or `None` if this host installs only the
+    /// binary. An error explains why the release cannot be installed on this host.
     pub(super) async fn whole(
         &self,
         url: &str,
@@ -42,6 +43,7 @@ impl Executor {
         }
     }
 
+    /// Whether the database's working directory is inside the installed release's directory.
     async fn writes_into_it(&self) -> bool {
         let install = self.places.install.clone();
         let running = self.process.running().await;
@@ -56,7 +58,7 @@ impl Executor {
         off_runtime(is_inside).await.unwrap_or(false)
     }
 
-    /// Gives the path of its program.
+    /// Unpacks the archive and returns the path of its binary.
     pub(super) async fn unpack(
         &self,
         archive: PathBuf,
@@ -67,7 +69,8 @@ impl Executor {
         unpacked.await.map_err(of_binary)
     }
 
-    /// As `check_backup`.
+    /// Checks that the rollback target's release directory exists and that its binary is intact.
+    /// The multi-file counterpart of `check_backup`.
     pub(super) async fn is_unpacked(&self, program: &Digest) -> Result<Gave, Failure> {
         let (install, digest) = (self.places.install.clone(), *program);
         let root = off_runtime(move || {

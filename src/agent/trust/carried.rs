@@ -1,4 +1,5 @@
-//! A copy of a release repository that a person carried here: its directory, or an archive of that.
+//! Reads and creates offline copies of a release repository, for clusters that cannot reach it. A
+//! copy is either the repository's directory or an archive of it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
@@ -18,7 +19,7 @@ use crate::base::digest::Digest;
 use crate::base::limits::METADATA_SIZE_MAX;
 
 impl Workshop {
-    /// Where the files of a version lie in the repository, one for each platform.
+    /// Returns the relative paths of a version's files, one for each platform.
     async fn files_of(&self, version: &Version) -> Made<Vec<PathBuf>> {
         let (repository, _) = self.load().await?;
         let files = self.named(&repository, version)?.into_iter();
@@ -30,7 +31,7 @@ impl Workshop {
     }
 }
 
-/// Its newest metadata, by name.
+/// Returns the newest metadata in an offline copy, by file name.
 pub fn metadata(copy: &Path) -> Made<BTreeMap<String, String>> {
     let shown = copy.display();
     if copy.join("metadata").is_dir() {
@@ -62,7 +63,8 @@ pub fn metadata(copy: &Path) -> Made<BTreeMap<String, String>> {
         .collect())
 }
 
-/// The digests of the releases' files that lie in it, as their names say.
+/// Returns the digests of the release files in an offline copy. They are taken from the file names
+/// and are not verified.
 pub fn files(copy: &Path) -> Made<BTreeSet<Digest>> {
     let mut found = BTreeSet::new();
     let mut note = |path: &Path| {
@@ -86,7 +88,8 @@ pub fn files(copy: &Path) -> Made<BTreeSet<Digest>> {
     Ok(found)
 }
 
-/// Writes the newest metadata of a repository and the files of one version to `out`, whole or not at all.
+/// Writes a repository's newest metadata and the files of one version to the archive `out`,
+/// atomically.
 pub async fn pack(repository: &Path, version: &Version, out: &Path) -> Made<()> {
     if out.exists() {
         return Err(format!(
@@ -118,13 +121,14 @@ pub async fn pack(repository: &Path, version: &Version, out: &Path) -> Made<()> 
     named.map(drop).map_err(|error| unwritten(error.error))
 }
 
+/// Returns the file name if `path` is a JSON file in a `metadata` directory.
 fn of_metadata(path: &Path) -> Option<String> {
     let lies_there = path.parent()?.file_name() == Some(OsStr::new("metadata"));
     let name = path.file_name()?.to_str()?;
     (lies_there && name.ends_with(".json")).then(|| name.to_owned())
 }
 
-/// No file of it alone may have more than all that a cluster keeps.
+/// Reads one metadata file. Fails if it alone exceeds the cluster's limit for all metadata.
 fn text(bytes: &mut dyn Read) -> io::Result<String> {
     let mut text = String::new();
     let most = METADATA_SIZE_MAX as u64;

@@ -1,4 +1,4 @@
-//! Why a host does not trust a repository or a release, each reason with its code.
+//! Errors from verifying a release repository or a release, with their stable codes.
 
 use semver::Version;
 use tough::schema::RoleType;
@@ -7,8 +7,10 @@ use crate::agent::files as disk;
 use crate::base::digest::Digest;
 use crate::releases::builders::Doubt;
 
+/// Why this host rejects a repository or a release.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
+    /// An I/O error in the host's trust store.
     #[error(transparent)]
     Kept(disk::Error),
     #[error(
@@ -27,10 +29,11 @@ pub enum Error {
     Untrusted {
         url: String,
         why: String,
-        /// Which rule its metadata breaks.
+        /// The error code for the check that the metadata failed.
         code: &'static str,
     },
-    /// Whoever shows old metadata hides what came after it.
+    /// Expired metadata is rejected, because an attacker could replay it to hide newer releases and
+    /// revocations.
     #[error(
         "the {role} metadata of {url} expired on {at}; the publisher must renew it with \
          `aegis-updates release renew DIRECTORY --key KEY`"
@@ -71,7 +74,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// Stable, snake_case: which rule was broken.
+    /// Returns a stable `snake_case` code that identifies the error.
     pub const fn code(&self) -> &'static str {
         match self {
             Self::Kept(_) | Self::Unread(_) | Self::Builders(_) | Self::Verifiers(_) => {

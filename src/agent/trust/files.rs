@@ -1,4 +1,5 @@
-//! Where the metadata of a release repository comes from: the repository itself, or the log that kept it.
+//! The transport through which `tough` reads a release repository's TUF metadata, either from the
+//! repository itself or from the copy in the Raft log.
 
 use std::collections::BTreeMap;
 use std::error::Error as StdError;
@@ -14,7 +15,8 @@ use url::Url;
 use crate::agent::binary::source::whole;
 use crate::agent::binary::{Client, Error, Limits};
 
-/// Somebody waits for the answer. `tough` has a limit of its own for each file.
+/// The timeouts are short because a client is waiting for the response. `tough` also applies its
+/// own size limit to each file.
 const LIMITS: Limits = Limits {
     size_max: 1 << 20,
     slowest_rate: 4 << 10,
@@ -22,12 +24,15 @@ const LIMITS: Limits = Limits {
     deadline: Duration::from_secs(5),
 };
 
+/// A source of repository metadata files.
 #[derive(Clone)]
 pub enum Files {
+    /// Files that are already in memory, by name, such as those stored in the log.
     Kept(Arc<BTreeMap<String, String>>),
+    /// Files that are downloaded from the repository on demand.
     Fetched {
         client: Arc<Client>,
-        /// What came, by name.
+        /// The files downloaded so far, by name.
         seen: Arc<Mutex<BTreeMap<String, String>>>,
     },
 }
@@ -40,7 +45,7 @@ impl Files {
         }
     }
 
-    /// Every file that was asked for and is there.
+    /// Returns all in-memory files, or all files that have been downloaded, by name.
     pub fn seen(&self) -> BTreeMap<String, String> {
         match self {
             Self::Kept(files) => (**files).clone(),
@@ -63,7 +68,7 @@ impl Files {
                 let origin = client.at(url.as_str());
                 let origin = origin.map_err(|error| failed(error.into()))?;
                 let bytes = whole(&origin, &LIMITS).await.map_err(|error| match error {
-                    // Stores answer 403 for what is not there.
+                    // Object stores return 403 for a missing file.
                     Error::OriginRefused {
                         status: 403 | 404 | 410,
                         ..

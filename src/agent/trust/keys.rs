@@ -1,4 +1,5 @@
-//! Private keys in files, and what is signed with them by whoever types it.
+//! Generates private key files and signs with them, for the CLI commands that sign releases, build
+//! certificates, attestations and approvals.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -20,7 +21,8 @@ use crate::releases::builders::Build;
 use crate::releases::certificate::{Certificate, encoded};
 use crate::releases::enclave::Verified;
 
-/// A private key in a PEM file, as `openssl genpkey -algorithm ed25519` writes it too.
+/// A PKCS #8 private key in a PEM file, the format that `openssl genpkey -algorithm ed25519`
+/// writes.
 #[derive(Debug, Clone)]
 pub struct KeyFile(pub PathBuf);
 
@@ -48,7 +50,8 @@ impl KeySource for KeyFile {
     }
 }
 
-/// A new key, for this user alone, and its public half in `FILE.pub`. One that is there stays.
+/// Generates an Ed25519 key that only this user can read, writes the public key to `FILE.pub` and
+/// returns that path. Never overwrites an existing private key.
 pub fn keygen(path: &Path) -> Made<PathBuf> {
     if path.exists() {
         return Err(format!(
@@ -56,7 +59,7 @@ pub fn keygen(path: &Path) -> Made<PathBuf> {
             path.display()
         ));
     }
-    // PKCS #8 in its first version: OpenSSL 3.0 does not read the second.
+    // Use PKCS #8 version 1, because OpenSSL 3.0 cannot read version 2.
     let key = Ed25519KeyPair::generate_pkcs8v1(&SystemRandom::new())
         .map_err(|error| error.to_string())?;
     let key = KeyPair::try_from(key.as_ref()).map_err(|error| error.to_string())?;
@@ -74,7 +77,7 @@ pub fn keygen(path: &Path) -> Made<PathBuf> {
     Ok(public)
 }
 
-/// A builder's word that this file came out when it built the source.
+/// Signs a builder's statement that building this source and commit produced `file`.
 pub async fn certify(
     file: &Path,
     builder: &str,
@@ -90,7 +93,8 @@ pub async fn certify(
     signed(build.statement(), key).await
 }
 
-/// A verifier's word that this file was built in a trusted execution environment, as the evidence in another file shows.
+/// Signs a verifier's statement that `file` was built in a trusted execution environment. The
+/// statement includes the digest of the `evidence` file.
 pub async fn attest(file: &Path, verifier: &str, evidence: &Path, key: &Path) -> Made<Certificate> {
     let verified = Verified {
         file: digest(file)?,
@@ -100,7 +104,7 @@ pub async fn attest(file: &Path, verifier: &str, evidence: &Path, key: &Path) ->
     signed(verified.statement(), key).await
 }
 
-/// Of a file that somebody named.
+/// Returns the SHA-256 digest of the file at `path`.
 pub fn digest(path: &Path) -> Made<Digest> {
     let digest = fs::File::open(path).and_then(|file| digest_of(&file));
     digest.map_err(|error| format!("{}: {error}", path.display()))
@@ -112,7 +116,7 @@ async fn signed(statement: serde_json::Result<Vec<u8>>, key: &Path) -> Made<Cert
     Ok(Certificate::signed(&statement, &signature))
 }
 
-/// By the private key in this file.
+/// Signs `message` with the private key in the file `key`.
 pub async fn signature(key: &Path, message: &[u8]) -> Made<Vec<u8>> {
     let key = KeyFile(key.to_owned()).as_sign().await;
     let key = key.map_err(|error| error.to_string())?;

@@ -1,5 +1,7 @@
-//! Makes a release repository, for whoever has no tool of TUF yet: a plain directory, which any web server can show.
-//! Others can go on with it, as `tuftool` does.
+//! Creates and edits a release repository, for publishers that have no TUF tooling of their own.
+//!
+//! The result is a plain directory that any web server can serve. It is standard TUF, so other
+//! tools, such as `tuftool`, can take over.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs;
@@ -28,10 +30,13 @@ use crate::releases::manifest::Manifest;
 
 const SPECIFICATION: &str = "1.0.0";
 
-/// What went wrong, for whoever typed the command.
+/// A result whose error is a message for the user who ran the command.
 pub type Made<T> = Result<T, String>;
 
-/// A repository on this host.
+/// Edits a release repository in a local directory.
+///
+/// Methods that sign metadata take the signing key files (`keys`) and how long the new metadata
+/// stays valid.
 pub struct Workshop {
     directory: PathBuf,
 }
@@ -45,7 +50,7 @@ impl Workshop {
         self.directory.join("metadata")
     }
 
-    /// The one to be pinned: `N.root.json` with the highest number.
+    /// Returns the path of the root to pin: the `N.root.json` with the highest version.
     pub fn root(&self) -> Made<PathBuf> {
         let metadata = self.metadata();
         let entries = fs::read_dir(&metadata)
@@ -63,7 +68,8 @@ impl Workshop {
         Ok(newest.1)
     }
 
-    /// The metadata that leads from any root to the newest releases, by name.
+    /// Returns the metadata files that a client needs to get from any root to the newest releases,
+    /// by name.
     pub fn newest(&self) -> Made<BTreeMap<String, String>> {
         let directory = self.metadata();
         let unread = |error| format!("{}: {error}", directory.display());
@@ -79,7 +85,8 @@ impl Workshop {
         newest(names).into_iter().map(read).collect()
     }
 
-    /// An empty repository. `root_keys`: so many of them, as `threshold` says, must sign another root.
+    /// Creates an empty repository and returns the path of its root. Each later root must be signed
+    /// by `threshold` of the `root_keys`.
     pub async fn init(
         &self,
         root_keys: &[PathBuf],
@@ -121,6 +128,7 @@ impl Workshop {
         Ok(root)
     }
 
+    /// Signs `root` and writes it. Fails unless `root_keys` meet its threshold.
     async fn publish(&self, root: Root, root_keys: &[PathBuf]) -> Made<()> {
         let mut may_sign = BTreeSet::new();
         for file in root_keys {
@@ -146,7 +154,8 @@ impl Workshop {
         written.map_err(|error| chain(&error))
     }
 
-    /// Other keys sign releases from now on. Whoever reads the repository follows the new root to them.
+    /// Replaces the release signing keys with `keys`. Clients learn of them by following the new
+    /// root.
     pub async fn rotate(
         &self,
         root_keys: &[PathBuf],
@@ -173,7 +182,7 @@ impl Workshop {
         self.sign(editor, version, keys, lasts).await
     }
 
-    /// Signs a file as this release, and lays it beside the others.
+    /// Copies `file` into the repository and signs it as the release that `manifest` describes.
     pub async fn add(
         &self,
         file: &Path,
@@ -235,13 +244,13 @@ impl Workshop {
         });
         let added = added.await;
         if added.is_err() && is_new {
-            // What was not signed is nobody's release.
+            // Signing failed, so do not leave an unsigned file in the repository.
             let _ = fs::remove_file(&path);
         }
         added
     }
 
-    /// Says why a version must not run any more. Its file stays where it is.
+    /// Marks a version as revoked, with a reason. Its files stay in the repository.
     pub async fn revoke(
         &self,
         version: &Version,
@@ -252,7 +261,7 @@ impl Workshop {
         self.say(version, "revoked", why, keys, lasts).await
     }
 
-    /// Says which version is rolled in its place from now on.
+    /// Marks `version` as superseded, so that clusters roll `by` instead.
     pub async fn supersede(
         &self,
         version: &Version,
@@ -269,7 +278,7 @@ impl Workshop {
         self.say(version, "superseded_by", &by, keys, lasts).await
     }
 
-    /// Every file of a version, with what is said of it.
+    /// Returns the targets of a version, one for each platform. Fails if there are none.
     pub(super) fn named(
         &self,
         repository: &tough::Repository,
@@ -292,6 +301,7 @@ impl Workshop {
         }
     }
 
+    /// Sets a manifest field on every target of a version and signs the result.
     async fn say(
         &self,
         version: &Version,
@@ -315,7 +325,7 @@ impl Workshop {
         .await
     }
 
-    /// Signs what is there for another while.
+    /// Signs the current contents again with a new expiry time.
     pub async fn renew(&self, keys: &[PathBuf], lasts: Duration) -> Made<()> {
         self.edit(keys, lasts, |_| Ok(())).await
     }
@@ -348,7 +358,7 @@ impl Workshop {
             let path = path.map_err(|error| format!("{}: {error}", self.directory.display()))?;
             Url::from_directory_path(&path).map_err(|()| format!("invalid path {}", path.display()))
         };
-        // What has ended is renewed here.
+        // Accept expired metadata, so that it can be renewed.
         let loaded = RepositoryLoader::new(&text, at("metadata")?, at("targets")?)
             .expiration_enforcement(ExpirationEnforcement::Unsafe)
             .load()
@@ -389,7 +399,8 @@ impl Workshop {
     }
 }
 
-/// Of each role's files the newest, and every root: whoever trusts an old one follows it to the newest.
+/// Selects the newest file of each role, and every root. A client that trusts an old root needs the
+/// whole chain.
 pub(super) fn newest(files: impl IntoIterator<Item = String>) -> Vec<String> {
     let (mut names, mut newest) = (Vec::new(), BTreeMap::new());
     for name in files {
@@ -411,7 +422,7 @@ pub(super) fn newest(files: impl IntoIterator<Item = String>) -> Vec<String> {
     names
 }
 
-/// A release that is in the repository already.
+/// A release that the repository already contains.
 struct Signed {
     name: String,
     program: Digest,
@@ -435,7 +446,8 @@ impl Signed {
     }
 }
 
-/// For all that is signed next: above every version that anybody has seen.
+/// Returns the next metadata version, which is higher than the current targets, snapshot and
+/// timestamp versions.
 fn next(repository: &tough::Repository) -> NonZeroU64 {
     let newest = [
         repository.targets().signed.version,
@@ -453,7 +465,7 @@ async fn id_of(file: &Path) -> Made<(Decoded<Hex>, Key)> {
     Ok((id, key))
 }
 
-/// So many of these keys sign for the role from now on.
+/// Assigns these keys and this signature threshold to `role`.
 async fn give(
     root: &mut Root,
     role: RoleType,
@@ -464,7 +476,7 @@ async fn give(
     for file in files {
         let (id, key) = id_of(file).await?;
         root.keys.insert(id.clone(), key);
-        // One key counts once.
+        // A duplicate key counts only once toward the threshold.
         if !keyids.contains(&id) {
             keyids.push(id);
         }
@@ -489,7 +501,7 @@ fn sources(keys: &[PathBuf]) -> Vec<Box<dyn KeySource>> {
     keys.iter().map(source).collect()
 }
 
-/// To the second, as TUF writes times.
+/// Returns the expiry time for this validity period, in whole seconds as TUF requires.
 fn in_time(lasts: Duration) -> Made<Timestamp> {
     let end = Timestamp::now()
         .as_second()

@@ -1,5 +1,13 @@
-//! Whose releases this host runs. The first root of trust that it got lies in its own directory, and nothing that the
-//! log says later loosens it: a member that was broken into gives no other host a binary.
+//! Decides which releases this host may run, by verifying them against a signed release repository
+//! that follows The Update Framework (TUF).
+//!
+//! The Raft log carries the repository's root and metadata, but each host verifies them itself.
+//! `Keyring` pins the first root in the host's own data directory and accepts only roots that chain
+//! from it. No later log entry can weaken that, so a compromised member cannot make other hosts run
+//! its binary.
+//!
+//! The submodules also contain the publisher's tools behind `aegis-updates release`: creating keys,
+//! and editing, publishing and packing a repository.
 
 pub mod carried;
 mod error;
@@ -31,28 +39,30 @@ use crate::releases::builders::Builders;
 use crate::releases::demands::Demands;
 use crate::releases::repository::Repository;
 
-/// The newest root that this host followed, from the first one that it got.
+/// The trusted root: the newest one that this host has reached from its first.
 const ROOT: &str = "root.json";
-/// SHA-256 of a root that the first one must be, by the join token.
+/// Holds the SHA-256 digest that the first root must have, from the join token.
 const EXPECTED: &str = "expected-root";
-/// The newest metadata that this host took, against which older ones are told.
+/// Holds the newest metadata that this host has accepted, so that it can reject older versions.
 const METADATA: &str = "metadata";
 
-/// Whoever looks for releases now and then, and whoever stages one, may both be the first to write the root down. Each
-/// took the other's half file away, and a roll failed that began just after `release trust`.
+/// Serializes writes of the root file. The periodic repository poll and a staging action can both
+/// try to write the first root. Without this lock, one can remove the other's temporary file and
+/// fail a roll that starts right after `release trust`.
 static ONE_WRITER: Mutex<()> = Mutex::new(());
 
+/// This host's trust store: its pinned root, its accepted metadata and its configured requirements.
 #[derive(Debug, Clone)]
 pub struct Keyring {
     directory: PathBuf,
-    /// By this host's own configuration: it also runs what nobody signed.
+    /// Whether the host's configuration allows unsigned releases.
     allows_unsigned: bool,
-    /// Likewise the public keys of builders, and how many of them must have built the same file.
+    /// The builders' public key files. `builders_needed` of them must have certified the same file.
     builders: Vec<PathBuf>,
     builders_needed: Option<NonZeroUsize>,
-    /// And of those who verify that it was built in a trusted execution environment.
+    /// The public key files of verifiers that attest a build in a trusted execution environment.
     verifiers: Vec<PathBuf>,
-    /// The list of what its operators built themselves.
+    /// The file that lists the digests of the binaries that the operators built themselves.
     rebuilt: Option<PathBuf>,
 }
 
@@ -68,7 +78,8 @@ impl Keyring {
         }
     }
 
-    /// The root by which this host judges; the cluster's, if it has none yet.
+    /// Returns this host's trusted root. If it has none yet, pins and returns the root of
+    /// `repository`.
     pub async fn root(&self, repository: Option<&Repository>) -> Result<Option<Vec<u8>>, Error> {
         let (path, offered) = (self.directory.join(ROOT), repository.cloned());
         let expected = self.directory.join(EXPECTED);
@@ -88,7 +99,8 @@ impl Keyring {
         root.await
     }
 
-    /// A host that joins says whose releases it expects, before it hears anything from the log.
+    /// Records the digest of the root that a joining host must start with. Call it before the host
+    /// reads the log.
     pub fn expect(directory: &Path, root: &Digest) -> Result<(), disk::Error> {
         fs::create_dir_all(directory).map_err(at("create the directory", directory))?;
         write_durably(
@@ -98,8 +110,11 @@ impl Keyring {
         )
     }
 
-    /// Whether this host runs the binary, and what was signed of it; `None`: nobody has to. `wall_ms`: the log's time, by
-    /// which metadata expires. `running`: the version that it would replace here.
+    /// Verifies that this host may run `binary` and returns its signed entry, or `None` if the host
+    /// requires no signature.
+    ///
+    /// `running` is the version that the binary would replace. `wall_ms` is the log's wall time,
+    /// which determines whether the metadata has expired.
     pub async fn admits(
         &self,
         binary: &Binary,
@@ -139,8 +154,9 @@ impl Keyring {
         }
     }
 
-    /// All that the repository lists: from the root that it is said to have, and from this host's own where that is
-    /// another.
+    /// Verifies the metadata in `files` and returns the releases that it lists, without changing
+    /// what this host has accepted. If the host's pinned root differs from the root of
+    /// `repository`, the metadata must verify against both.
     pub async fn newest(
         &self,
         repository: &Repository,
@@ -151,7 +167,7 @@ impl Keyring {
         let own = self.root(None).await?.filter(|own| own != offered);
         let mut judge = offered;
         if let Some(own) = &own {
-            // Whether anybody could begin with the one that is offered.
+            // Check that a new host could start from the offered root.
             let empty = self.beside(false).await?;
             let files = files.clone();
             let none = Demands::default();
@@ -165,13 +181,14 @@ impl Keyring {
         Ok(read)
     }
 
-    /// Why a host that is configured so would admit no signed release. Blocking.
+    /// Returns the configuration error that would make this host reject every signed release, if
+    /// any. Blocking.
     pub fn problem(configured: &Reach) -> Option<String> {
         let demands = Self::new(PathBuf::new(), configured).demands();
         demands.err().map(|error| error.to_string())
     }
 
-    /// Read anew each time.
+    /// Loads the attestation policy. Its files are read again on every call.
     fn demands(&self) -> Result<Demands, Error> {
         Ok(Demands {
             builders: self.builders()?,
@@ -180,10 +197,11 @@ impl Keyring {
         })
     }
 
-    /// Whose certificates a release needs here. `None`: nobody's.
+    /// Returns the builders whose certificates this host requires, or `None` if none are
+    /// configured.
     pub fn builders(&self) -> Result<Option<Builders>, Error> {
         let keys = public_keys(&self.builders).map_err(Error::Builders)?;
-        // One key in two files is one builder.
+        // The same key in two files counts as one builder.
         let Some(all) = NonZeroUsize::new(keys.len()) else {
             return Ok(None);
         };
@@ -196,7 +214,8 @@ impl Keyring {
         }
     }
 
-    /// Keys that a newer root took away sign nothing here any more, whatever roots the log shows later.
+    /// Pins the newer root that verification reached, if any. Keys that it removed stay untrusted,
+    /// even if the log later presents an older root.
     async fn follow(&self, root: &[u8], read: &Read) -> Result<(), Error> {
         let Some(newer) = &read.newer_root else {
             return Ok(());
@@ -212,8 +231,11 @@ impl Keyring {
         kept.await.map_err(Error::Kept)
     }
 
-    /// A copy of the metadata that this host took, or an empty place. What somebody looks at must not make it refuse
-    /// the older ones of the log, by which it may be staging a release at that moment.
+    /// Creates a temporary metadata directory: a copy of this host's accepted metadata if `copied`,
+    /// and empty otherwise.
+    ///
+    /// A read-only query must not advance the stored metadata. The host would then reject the older
+    /// metadata in the log, which it may be using to stage a release.
     async fn beside(&self, copied: bool) -> Result<TempDir, Error> {
         let directory = self.directory.clone();
         let made = off_runtime(move || {
@@ -235,7 +257,8 @@ impl Keyring {
     }
 }
 
-/// Lines as `sha256sum` prints them; any other line allows nothing.
+/// Reads the digests from a file in `sha256sum` format. Lines that do not start with a digest are
+/// ignored.
 fn rebuilt(list: &Path) -> Result<BTreeSet<Digest>, Error> {
     let text = fs::read_to_string(list);
     let text = text
@@ -255,7 +278,8 @@ fn public_keys(files: &[PathBuf]) -> Result<BTreeSet<Vec<u8>>, String> {
     files.iter().map(key).collect()
 }
 
-/// A member that was broken into may offer a root of its own: the join token names one that the others follow.
+/// Selects the first root to pin. A compromised member could offer a root of its own, so if the
+/// join token named a root (`expected`), only that one is accepted.
 fn first_root<'a>(offered: &'a Repository, expected: Option<&[u8]>) -> Result<&'a str, Error> {
     let Some(expected) = expected else {
         return Ok(&offered.root);
@@ -289,7 +313,7 @@ mod tests {
         }
     }
 
-    /// It joined after a hostile member had put a repository of its own into the log.
+    /// The host may join after a compromised member has written its own repository to the log.
     #[tokio::test]
     async fn a_host_begins_with_the_root_that_its_join_token_names() {
         let offered = |root: &str| Repository {

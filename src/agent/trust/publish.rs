@@ -1,5 +1,7 @@
-//! A release repository is copied to where a web server shows it. Readers begin at `timestamp.json`, so that comes last:
-//! whatever it leads to is there by then (TUF 1.0, section 6.2).
+//! Copies a release repository to the directory that a web server serves.
+//!
+//! Clients start at `timestamp.json`, so it is written last, after every file that it refers to
+//! (TUF 1.0, section 6.2).
 
 use std::fs::{self, File, Permissions};
 use std::io;
@@ -16,7 +18,8 @@ use crate::base::digest::Digest;
 
 const TIMESTAMP: &str = "metadata/timestamp.json";
 
-/// What was done, in a line. Nothing is changed where `to` holds metadata that `from` does not.
+/// Copies the new files and returns a one-line summary. Fails without changing anything if `to` has
+/// metadata that `from` lacks.
 pub fn publish(from: &Path, to: &Path) -> Made<String> {
     if !from.join(TIMESTAMP).is_file() {
         return Err(format!(
@@ -50,7 +53,8 @@ pub fn publish(from: &Path, to: &Path) -> Made<String> {
     ))
 }
 
-/// Those that never change, and whose names so begin with a version or a digest. A key that lies among them is left out.
+/// Lists the immutable files in a subdirectory: those whose names start with a version or a digest.
+/// This excludes a key file that was left there.
 fn files(repository: &Path, part: &str) -> Made<Vec<PathBuf>> {
     let directory = repository.join(part);
     if !directory.exists() {
@@ -67,6 +71,7 @@ fn files(repository: &Path, part: &str) -> Made<Vec<PathBuf>> {
     Ok(all.iter().filter_map(named).collect())
 }
 
+/// Copies a file atomically and durably, and makes it world-readable.
 fn copy(from: &Path, to: &Path) -> io::Result<()> {
     fs::create_dir_all(parent(to))?;
     let mut aside = NamedTempFile::new_in(parent(to))?;
@@ -104,7 +109,11 @@ mod tests {
         }
         fs::create_dir_all(web.join(&program)).unwrap();
         publish(&own, &web).unwrap_err();
-        assert_eq!(shown(), "1", "its program could not be written");
+        assert_eq!(
+            shown(),
+            "1",
+            "the timestamp must not advance if a binary was not written"
+        );
         fs::remove_dir(web.join(&program)).unwrap();
         assert!(publish(&own, &web).unwrap().ends_with("new files: 3"));
         assert!(publish(&old, &web).unwrap_err().contains("newer copy"));

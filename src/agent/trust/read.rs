@@ -1,5 +1,8 @@
-//! One reading of a release repository, by TUF 1.0 through `tough`: root after root from the one that is trusted, then
-//! timestamp, snapshot and targets. What it lists for this cluster, with every signature and version checked.
+//! Verifies a release repository and lists the releases for this cluster's product.
+//!
+//! The `tough` crate runs the TUF 1.0 client workflow. It follows the chain of roots from the
+//! trusted one, and then checks the signatures and versions of the timestamp, snapshot and targets
+//! metadata. Expiry is checked here instead, against the Raft log's wall time.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -24,39 +27,47 @@ use crate::releases::manifest::Manifest;
 use crate::releases::quarantine::Revocation;
 use crate::releases::repository::{Advice, Dispute, Metadata, Repository, Versions};
 
-/// `tough` notes there when it last ran by the host's clock, and refuses to run earlier. Here the log's time counts.
+/// `tough` records the host's clock in this file and refuses to run at an earlier time. The file is
+/// removed before each run, because only the log's time counts here.
 const LAST_RUN: &str = "latest_known_time.json";
 
 const UNTRUSTED: &str = "untrusted_repository";
 
+/// The verified contents of a release repository.
 #[derive(Debug, Clone)]
 pub struct Read {
+    /// The releases of this cluster's product, newest first.
     pub releases: Vec<Listed>,
     pub metadata: Metadata,
-    /// When the first of the metadata ends.
+    /// The earliest expiry time of any of the metadata.
     pub expires_wall_ms: u64,
-    /// The text of the newest root, where the reading led beyond the one with which it began.
+    /// The text of the newest root, if it is newer than the one that verification started from.
     pub newer_root: Option<String>,
-    /// SHA-256 of the newest.
+    /// The SHA-256 digest of the newest root.
     pub root: Digest,
-    /// The host that read it also runs what nobody signed.
+    /// Whether the host that verified the repository also allows unsigned releases.
     pub allows_unsigned: bool,
 }
 
-/// A file that somebody signed for this cluster's product.
+/// A signed release of this cluster's product, for one platform.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Listed {
     pub manifest: Manifest,
     pub url: String,
-    /// Of the program.
+    /// The digest of the binary, even if the published file is an archive.
     pub sha256: Digest,
-    /// Of the file, which may be an archive.
+    /// The size of the published file, which may be an archive.
     pub size: u64,
-    /// Whose certificates count for the host that read it, or why that is not enough.
+    /// The builders whose certificates the verifying host accepts, or why its attestation policy is
+    /// not met.
     pub builders: Result<BTreeSet<String>, Doubt>,
 }
 
-/// `demands`: whose certificates a release needs.
+/// Verifies the metadata in `files`, starting from the trusted `root`.
+///
+/// `directory` stores previously accepted metadata, so that older versions are rejected. Each
+/// release is also checked against the host's attestation policy, and the result is stored in its
+/// entry.
 pub async fn read(
     root: &[u8],
     repository: &Repository,
@@ -127,7 +138,7 @@ pub async fn read(
     })
 }
 
-/// Of this product, the newest first.
+/// Returns the releases of `product`, newest first.
 fn releases(
     loaded: &tough::Repository,
     targets_url: &Url,
@@ -135,7 +146,8 @@ fn releases(
     demands: &Demands,
 ) -> Vec<Listed> {
     let hashed = loaded.root().signed.consistent_snapshot;
-    // What is delegated is signed by others, for paths that say nothing of a product.
+    // Ignore delegated targets. Other keys sign them, and a delegation restricts paths, not
+    // products.
     let targets = loaded.targets().signed.targets.iter();
     let listed = targets.filter_map(|(name, target)| listed(name, target, targets_url, hashed));
     let of_it = listed.filter(|listed| listed.manifest.product == product);
@@ -145,7 +157,8 @@ fn releases(
     });
     let mut releases: Vec<Listed> = judged.collect();
     releases.sort_by(|one, other| other.manifest.version.cmp(&one.manifest.version));
-    // Who skipped an irreversible release would have the data changed by a later one, and believe in a way back.
+    // Do not let a cluster skip an irreversible release. A later release would migrate the data
+    // while the plan still assumed that it could roll back.
     let mut floor = None;
     for Listed { manifest, .. } in releases.iter_mut().rev() {
         if manifest.irreversible && manifest.revoked.is_none() && manifest.version.pre.is_empty() {
@@ -157,7 +170,8 @@ fn releases(
     releases
 }
 
-/// Which attack it would be, if it is one. What was met while a file was read stands beneath what failed then.
+/// Returns the error code for a failed verification, which names the possible attack. Searches the
+/// whole source chain, because `tough` wraps the errors that occur while it reads a file.
 fn code(error: &(dyn std::error::Error + 'static)) -> &'static str {
     let mut causes = std::iter::successors(Some(error), |error| error.source());
     let known = causes.find_map(|cause| match cause.downcast_ref() {
@@ -201,19 +215,22 @@ fn unread(error: &tough::error::Error) -> String {
     }
 }
 
+/// Creates the datastore directory for `tough` and removes its record of the last run.
 fn ready(directory: &Path) -> Result<(), disk::Error> {
     std::fs::create_dir_all(directory).map_err(disk::at("create the directory", directory))?;
     disk::remove_durably(&directory.join(LAST_RUN))
 }
 
-/// Only those above the first were checked against the one before: another file by the first one's name is anybody's.
+/// Returns the text of the final root if it is newer than the initial one. Only newer roots were
+/// verified against their predecessors, so a file with the initial root's name could be forged.
 fn newer_root(files: &Files, began: &Root, ended: &Root) -> Option<String> {
     let is_newer = ended.version > began.version;
     let name = format!("{}.root.json", ended.version);
     is_newer.then(|| files.seen().remove(&name)).flatten()
 }
 
-/// When the first of the metadata ends, and which.
+/// Returns the earliest expiry in Unix milliseconds, the role that it belongs to, and the same time
+/// as text.
 fn first_end(loaded: &tough::Repository) -> (u64, RoleType, String) {
     let ends = [
         (RoleType::Root, loaded.root().signed.expires),
@@ -226,8 +243,11 @@ fn first_end(loaded: &tough::Repository) -> (u64, RoleType, String) {
     (ms, first.0, first.1.to_string())
 }
 
-/// The newest come first. Trial releases are for those who name them. Others count only where a cluster is too old for
-/// the newer ones, also where one of these took their place. What is for one cohort stands in nobody's way.
+/// Selects the releases that the cluster may roll automatically. `releases` is sorted newest first.
+///
+/// Pre-releases are excluded, because they must be requested by name. An older release, even a
+/// superseded one, is included only as a step for clusters that are too old for the newer ones. A
+/// release that is limited to a cohort does not hide older releases.
 fn for_everybody(releases: &[Listed]) -> Vec<Release> {
     let (mut offers, mut newer): (_, Option<&Manifest>) = (Vec::new(), None);
     for listed in releases {
@@ -248,20 +268,21 @@ fn for_everybody(releases: &[Listed]) -> Vec<Release> {
     offers
 }
 
-/// `None`: a target that is no release, or one of which this program cannot judge.
+/// Converts a TUF target into a release. Returns `None` if it is not a release or this version
+/// cannot interpret its manifest.
 fn listed(name: &TargetName, target: &Target, targets_url: &Url, hashed: bool) -> Option<Listed> {
     let custom = serde_json::to_value(&target.custom).ok()?;
     let manifest = Manifest::read(custom).ok()?;
     let sha256: [u8; 32] = target.hashes.sha256.to_vec().try_into().ok()?;
     let sha256 = Digest::from_bytes(sha256);
-    // A repository with consistent snapshots (TUF 1.0, section 6.2) has the digest before the file's name.
+    // With consistent snapshots (TUF 1.0, section 6.2), the file name is prefixed with its digest.
     let path = match (hashed, name.resolved().rsplit_once('/')) {
         (false, _) => name.resolved().to_owned(),
         (true, None) => format!("{sha256}.{}", name.resolved()),
         (true, Some((directory, file))) => format!("{directory}/{sha256}.{file}"),
     };
     let url = targets_url.join(&path).ok()?;
-    // A name is nobody's way out of the repository.
+    // A target name must not resolve to a URL outside the repository.
     let is_below = url.as_str().starts_with(targets_url.as_str());
     let program = manifest.program;
     is_below.then(|| Listed {
@@ -277,8 +298,8 @@ fn listed(name: &TargetName, target: &Target, targets_url: &Url, hashed: bool) -
 }
 
 impl Read {
-    /// Whether a plan for it may begin where these versions run. What another release took the place of still leads there
-    /// from versions that are too old for that.
+    /// Checks that a plan for `listed` may start on nodes that run these versions. A superseded
+    /// release is still allowed if one of them is too old to upgrade directly to its replacement.
     pub fn may_begin<'a>(
         &self,
         listed: &Listed,
@@ -295,14 +316,14 @@ impl Read {
         }
     }
 
-    /// The one file of this version for this host.
+    /// Returns the release with this version for this host's platform, if it is unambiguous.
     pub fn find(&self, version: &Version) -> Option<&Listed> {
         let mut same = self.releases.iter().filter(|listed| {
             let manifest = &listed.manifest;
             manifest.version.cmp_precedence(version).is_eq() && manifest.platform == platform()
         });
         let found = same.next()?;
-        // Two files for one version: somebody would have to guess.
+        // Do not guess between two different binaries with the same version.
         same.all(|other| other.sha256 == found.sha256)
             .then_some(found)
     }
@@ -315,6 +336,7 @@ impl Listed {
         Some((self.sha256, Revocation { version, reason }))
     }
 
+    /// Returns a dispute if a builder's certificate contradicts the signed binary.
     fn dispute(&self) -> Option<(Digest, Dispute)> {
         let Err(Doubt::Disputed { builder }) = self.builders.clone() else {
             return None;
@@ -323,6 +345,7 @@ impl Listed {
         Some((self.sha256, Dispute { version, builder }))
     }
 
+    /// Returns the publisher's rollout restrictions: a cohort or an earliest time.
     fn advice(&self) -> Option<(Digest, Advice)> {
         let not_before = self.manifest.not_before.as_deref();
         let not_before = not_before.and_then(|text| text.parse::<Timestamp>().ok());
@@ -333,7 +356,7 @@ impl Listed {
         (advice != Advice::default()).then_some((self.sha256, advice))
     }
 
-    /// As plans have it.
+    /// Converts this entry to the form that plans use.
     pub fn release(&self) -> Release {
         Release {
             version: self.manifest.version.clone(),
@@ -346,7 +369,7 @@ impl Listed {
         }
     }
 
-    /// Whether it can be put in place of this version.
+    /// Checks that this release can be installed directly over the `running` version.
     pub fn may_follow(&self, running: &str) -> Result<(), Error> {
         let from = self.manifest.upgrades_from.as_ref();
         match from.filter(|from| version::is_newer(from, running)) {
@@ -359,7 +382,8 @@ impl Listed {
         }
     }
 
-    /// Whether a plan for it may begin. One that has begun ends, though another release takes its place meanwhile.
+    /// Checks that a new plan may use this release: it may run and is not superseded. A plan that
+    /// has already started continues even if its release is superseded.
     pub fn may_begin(&self) -> Result<(), Error> {
         self.may_run()?;
         match &self.manifest.superseded_by {
@@ -371,6 +395,8 @@ impl Listed {
         }
     }
 
+    /// Checks that the release is not revoked, is built for this platform and meets the attestation
+    /// policy.
     pub fn may_run(&self) -> Result<(), Error> {
         let Manifest {
             version,
@@ -401,12 +427,12 @@ impl Listed {
     }
 }
 
-/// Of this host, as in `x86_64-linux`.
+/// Returns this host's platform, such as `x86_64-linux`.
 pub fn platform() -> String {
     format!("{}-{}", std::env::consts::ARCH, std::env::consts::OS)
 }
 
-/// An error with what caused it, each said once.
+/// Formats an error and its sources on one line, without repeating a message.
 pub fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut at = error.source();

@@ -20,7 +20,7 @@ const COUNT_TIMEOUT: Duration = Duration::from_secs(10);
 const BULK_TIMEOUT: Duration = Duration::from_secs(300);
 const TABLES: &str = "/api/v1/tables";
 
-/// What no inventory of Aegis covers.
+/// Tells the operator which data the inventory of an Aegis server never covers.
 pub const LIMITS: &str = "Aegis does not store streams or transit keys, so every restart loses them. Not \
                           checked: SQL databases other than the default one, and unregistered time series";
 

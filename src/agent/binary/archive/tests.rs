@@ -1,4 +1,4 @@
-//! Archives as release pages have them, and as a hostile hand makes them.
+//! Tests for extracting a binary from typical and from malicious archives.
 
 use std::fs;
 
@@ -7,7 +7,8 @@ use flate2::write::GzEncoder;
 
 use super::*;
 
-/// A program, as far as its first bytes say, and something else by its last.
+/// Returns bytes that start like an ELF binary for this host and end with `last`, to make the
+/// digest unique.
 fn program(last: &str) -> Vec<u8> {
     let mut bytes = fs::read("/proc/self/exe").unwrap();
     bytes.truncate(4096);
@@ -30,7 +31,7 @@ fn tarball(files: &[(&str, &[u8])], links: &[(&str, &str)]) -> File {
         let mut header = tar::Header::new_gnu();
         header.set_size(bytes.len() as u64);
         header.set_mode(0o755);
-        // A builder would refuse what a hostile hand writes.
+        // Write the name directly, because the builder rejects malicious paths.
         header.as_mut_bytes()[..name.len()].copy_from_slice(name.as_bytes());
         header.set_cksum();
         tar.append(&header, *bytes).unwrap();
@@ -102,7 +103,8 @@ fn a_program_of_another_machine_is_none() {
     assert_eq!(found, (PathBuf::from("here/server"), Digest::of(&own)));
 }
 
-/// Path escape, links and devices have nothing to work on: only bytes are taken, by their digest.
+/// Path traversal, links and devices have no effect, because entries are selected by digest and
+/// only their content is copied.
 #[test]
 fn what_is_taken_out_lies_beside_the_archive_whatever_its_name_says() {
     let directory = tempfile::tempdir().unwrap();

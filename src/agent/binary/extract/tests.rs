@@ -1,4 +1,5 @@
-//! Archives that would write, link or grow out of the directory that they are given.
+//! Tests that extraction rejects archives that escape the target directory, contain special files
+//! or exceed the size limit.
 
 use std::error::Error as _;
 
@@ -8,7 +9,7 @@ use super::*;
 use crate::agent::binary::Error;
 use crate::agent::binary::archive::blame;
 
-/// One entry: what it is, its name, and where it leads.
+/// An entry's type, name and link target.
 type Entry = (EntryType, &'static str, &'static str);
 
 fn archive(entries: &[Entry]) -> File {
@@ -21,7 +22,7 @@ fn archive(entries: &[Entry]) -> File {
         if !link.is_empty() {
             header.set_link_name(link).unwrap();
         }
-        // A builder would refuse what a hostile hand writes.
+        // Write the name directly, because the builder rejects malicious paths.
         header.as_mut_bytes()[..name.len()].copy_from_slice(name.as_bytes());
         header.set_cksum();
         tar.append(&header, io::empty()).unwrap();
@@ -29,7 +30,8 @@ fn archive(entries: &[Entry]) -> File {
     tar.into_inner().unwrap()
 }
 
-/// Gives the code, and sees that nothing was written beside the directory.
+/// Extracts `entries` and returns the error code, if any. Asserts that nothing was written next to
+/// the target directory.
 fn unpacked(entries: &[Entry]) -> Result<(), &'static str> {
     let place = tempfile::tempdir().unwrap();
     let directory = place.path().join("part");
@@ -69,11 +71,12 @@ fn what_leads_out_of_an_archive_or_is_no_file_has_its_own_code() {
     assert_eq!(
         twice,
         Err("file_unusable"),
-        "a name twice hides one of both"
+        "a duplicate name would hide one of the entries"
     );
 }
 
-/// `tar` wraps what it meets, and a full disk is the host's and not the archive's.
+/// The `tar` crate wraps the errors that it encounters. A full disk must still be reported as a
+/// host problem, not as an invalid archive.
 #[test]
 fn what_is_wrapped_is_still_known() {
     let full = || io::Error::from_raw_os_error(rustix::io::Errno::NOSPC.raw_os_error());

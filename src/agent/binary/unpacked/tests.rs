@@ -1,4 +1,4 @@
-//! Directories put in place, taken back, and refused.
+//! Tests for installing, rolling back and rejecting multi-file releases.
 
 use std::process::Command;
 
@@ -11,7 +11,8 @@ struct Place {
 }
 
 impl Place {
-    /// `current` leads to a release of its own program and words.
+    /// Creates an installation whose `current` link points to a release named `old`, with a binary
+    /// and a data file.
     fn new() -> Self {
         let directory = tempfile::tempdir().unwrap();
         let link = directory.path().join("current");
@@ -73,7 +74,7 @@ async fn one_rename_puts_all_of_it_in_place_and_another_takes_it_back() {
     assert_eq!(prune(&place.install, &BTreeSet::from([old]), 0).unwrap(), 0);
     place.put(&old).await;
     assert_eq!(place.words(), "old");
-    // The one that somebody else made stays, whatever is pruned.
+    // Pruning never deletes `old`, a directory that the daemon did not create.
     assert_eq!(prune(&place.install, &BTreeSet::new(), 0).unwrap(), 1);
     assert_eq!(place.words(), "old");
     assert!(root_of(&new, &place.install).is_err());
@@ -108,7 +109,7 @@ fn a_directory_that_no_link_leads_to_is_not_replaced() {
     assert!(why.contains("is not a symbolic link"), "{why}");
 }
 
-/// A host that lost its power in the middle has half a release in one place or the other.
+/// A power loss can leave a partial release in either the temporary or the final directory.
 #[test]
 fn what_was_cut_short_is_unpacked_anew() {
     for left in [PART.to_owned(), "whole".to_owned()] {
