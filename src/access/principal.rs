@@ -1,4 +1,5 @@
-//! Who acts, and the roles. Deny by default: a role has what it names and what it outranks.
+//! Principals and roles. Access is denied by default: a role has only its own rights and those of
+//! the roles that it includes.
 
 use std::fmt;
 use std::str::FromStr;
@@ -20,19 +21,20 @@ pub enum Role {
     Node,
 }
 
-/// Who stands behind an entry.
+/// The identity to which a log entry is attributed.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Principal {
-    /// The holder of a token, by the token's id.
+    /// The holder of an API token.
     Token { id: String, role: Role },
-    /// Somebody with the host's own control socket; `person`: who logged in there, where its kernel knows.
+    /// A user of a host's local control socket. `person` is the user's login name, if the kernel
+    /// reports it.
     Host {
         member: MemberId,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         person: Option<String>,
     },
-    /// A member itself: its agent or its leader's decision.
+    /// A daemon acting on its own, as a host's agent or as the leader.
     Member { member: MemberId },
 }
 
@@ -55,7 +57,8 @@ impl Role {
         }
     }
 
-    /// Admin includes operator, operator includes viewer, approver includes viewer. Node includes nothing.
+    /// Returns whether this role has the rights of `other`. Admin includes every role except node.
+    /// Operator and approver each include viewer. Node includes only itself.
     pub const fn includes(self, other: Self) -> bool {
         match self {
             Self::Admin => !matches!(other, Self::Node),
@@ -85,7 +88,8 @@ impl fmt::Display for Role {
 }
 
 impl Principal {
-    /// The control socket is guarded by the host's own file permissions: whoever opens it administers.
+    /// Returns the principal's role. The control socket is protected by file permissions, so any
+    /// user who can open it is an administrator.
     pub const fn role(&self) -> Role {
         match self {
             Self::Token { role, .. } => *role,

@@ -1,5 +1,5 @@
-//! One administrator takes the place of another, by the word of those who approve updates. Each signs it on a machine of
-//! their own, so the one who is replaced has no say in it.
+//! Replacement of an administrator by the approvers. Each approver signs on their own machine, so
+//! the outgoing administrator does not take part.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -19,7 +19,8 @@ pub struct Replacement {
     pub wall_ms: u64,
 }
 
-/// What is signed. It counts until a replacement was handed in: `replaced` is how many were before.
+/// Returns the text that an approver signs. `replaced` is the number of earlier replacements, so a
+/// signature becomes invalid once any replacement is submitted.
 pub fn statement(
     cluster: &str,
     old: &str,

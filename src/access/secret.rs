@@ -1,4 +1,5 @@
-//! The text forms of secrets, and what is kept of them: a hash. Making random bytes is not done here.
+//! The text forms of API token secrets and join tokens. The cluster stores only their hashes. The
+//! caller supplies the random bytes.
 
 use std::fmt;
 use std::str::FromStr;
@@ -8,18 +9,19 @@ use crate::base::digest::Digest;
 const TOKEN_PREFIX: &str = "aut_";
 const JOIN_PREFIX: &str = "auj_";
 
-/// A token's secret: 256 random bits, written with a prefix by which scanners find leaked ones.
+/// An API token's secret: 256 random bits, with a prefix that lets secret scanners detect leaks.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(String);
 
-/// What a joiner is handed: where to knock, what CA must answer, and the secret to say.
+/// A join token. It tells a new host which member to contact, which CA to expect and which secret
+/// to present.
 #[derive(Clone, PartialEq, Eq)]
 pub struct JoinTicket {
     pub secret: Digest,
     pub ca_fingerprint: Digest,
-    /// Whose releases the cluster runs: SHA-256 of a root of its release repository.
+    /// The SHA-256 of a root of the cluster's release repository, if it has one.
     pub releases: Option<Digest>,
-    /// The member listener of a member: `host:port`.
+    /// The Raft listener of an existing member: `host:port`.
     pub peer: String,
 }
 
@@ -31,12 +33,12 @@ impl Secret {
         Self(format!("{TOKEN_PREFIX}{}", hex::encode(bytes)))
     }
 
-    /// What the log keeps.
+    /// Returns the hash that the cluster stores.
     pub fn hash(&self) -> Digest {
         Digest::of(self.0.as_bytes())
     }
 
-    /// For showing it once to whoever made it.
+    /// Returns the plain text, to show once to the token's creator.
     pub fn reveal(&self) -> &str {
         &self.0
     }
@@ -49,12 +51,13 @@ impl From<&str> for Secret {
 }
 
 impl JoinTicket {
-    /// What the log keeps, and what the joiner's member says: `Joiner::token`.
+    /// Returns the hash that the cluster stores, and that the joining member sends as
+    /// `Joiner::token`.
     pub fn hash(&self) -> Digest {
         Digest::of(self.secret.as_bytes())
     }
 
-    /// For showing it once to whoever made it.
+    /// Returns the plain text, to show once to the token's creator.
     pub fn reveal(&self) -> String {
         let Self {
             secret,

@@ -1,4 +1,5 @@
-//! A token as the log keeps it: a hash, a role, an end. The secret itself is seen once, by whoever made it.
+//! API and join tokens as stored in the cluster state. Only a hash of the secret is stored. The
+//! secret is shown once, to the token's creator.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,7 +10,7 @@ use crate::base::digest::Digest;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Token {
     pub id: String,
-    /// SHA-256 of the secret's 256 random bits; no salt is needed where nothing can be guessed.
+    /// The SHA-256 of the secret. It needs no salt, because 256 random bits cannot be guessed.
     pub hash: Digest,
     pub grants: Permission,
     pub expires_wall_ms: u64,
@@ -18,12 +19,12 @@ pub struct Token {
     pub made: Option<Act>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended: Option<Act>,
-    /// By which its holder's signatures are known.
+    /// The public key that verifies the holder's signatures.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<Base64>,
 }
 
-/// Who did something to a token, and when.
+/// Who created or revoked a token, and when.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Act {
     pub by: String,
@@ -34,11 +35,11 @@ pub struct Act {
 #[serde(rename_all = "snake_case")]
 pub enum Permission {
     Role(Role),
-    /// Lets one host join, once; the same joiner may retry.
+    /// Lets one host join. The same host may retry.
     Join,
 }
 
-/// Before the name under which a spent join token is kept for its joiner's retries.
+/// The ID prefix under which a used join token is retained, so that its host can retry.
 pub const SPENT: &str = "spent/";
 
 impl Token {

@@ -1,19 +1,21 @@
-//! Parts of addresses: how a URL is shown to people, with nothing that opens a door there, and whose port it is.
+//! Helpers for URLs and `host:port` addresses: redacting secrets for display, and extracting the
+//! host.
 
 use url::Url;
 
-/// Without user and password, and with `?…` for what its query says: a signed link is as good as a password.
+/// Returns `url` in a form that is safe to display. Credentials are removed and the query is
+/// replaced with `?…`, because a signed link grants access just as a password does.
 pub fn without_secrets(url: &str) -> String {
     let parsed = Url::parse(url).ok();
     let Some(mut shown) = parsed.filter(|url| url.has_host() || url.scheme() == "file") else {
-        // Whoever typed it should still recognise it.
+        // Not a usable URL. Keep enough of the text for the user to recognize it.
         let place = url.split('?').next().unwrap_or_default();
         return place.rsplit('@').next().unwrap_or_default().to_owned();
     };
-    // Refused only where there is nothing to hide.
+    // These fail only for URLs that cannot contain credentials.
     let _ = (shown.set_username(""), shown.set_password(None));
     let query = if shown.query().is_some() { "?…" } else { "" };
-    // What arrives from there is no secret.
+    // A `#sha256=` fragment holds the expected digest, which is not secret.
     let what = shown.fragment().filter(|what| what.starts_with("sha256="));
     let what = what.map(|what| format!("#{what}"));
     shown.set_query(None);
@@ -21,7 +23,7 @@ pub fn without_secrets(url: &str) -> String {
     format!("{shown}{query}{}", what.unwrap_or_default())
 }
 
-/// Of `host:port`, without the brackets of an IPv6 address.
+/// Returns the host of a `host:port` address, without the brackets of an IPv6 address.
 pub fn host_of(address: &str) -> String {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     host.trim_matches(['[', ']']).to_owned()

@@ -1,4 +1,4 @@
-//! Keys, signatures and cached values: bytes that people and programs carry around as text.
+//! Bytes that are serialized as base64 text, such as keys, signatures and cached values.
 
 use std::fmt;
 use std::str::FromStr;
@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 
 use super::text::{described_as_text, serde_as_text};
 
-/// As long as the body of a request.
+/// The maximum encoded length, which equals the limit on a request body.
 const LENGTH_MAX: usize = 1 << 20;
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]

@@ -1,5 +1,5 @@
-//! A SHA-256 digest and its text form: 64 lower-case hexadecimal digits.
-//! Reading files to hash them is the agent's work.
+//! A SHA-256 digest and its text form, 64 lowercase hexadecimal digits. Hashing of files is in
+//! `agent`.
 
 use std::fmt;
 use std::str::FromStr;
@@ -28,10 +28,11 @@ impl Digest {
         &self.0
     }
 
-    /// As people paste it: the digits, `sha256:` before them, or a whole line of `sha256sum`.
+    /// Parses a digest in any form that a user may paste: bare digits, digits after `sha256:`, or
+    /// one line of `sha256sum` output.
     pub fn pasted(text: &str) -> Result<Self, Malformed> {
         let line = text.trim();
-        // Of several it would be a guess.
+        // With several lines, it is ambiguous which digest is meant.
         if line.contains('\n') {
             return Err(Malformed);
         }
@@ -46,7 +47,7 @@ impl Digest {
         digits.strip_prefix("sha256:").unwrap_or(digits).parse()
     }
 
-    /// The first twelve digits, enough for a person to tell two apart.
+    /// Returns the first twelve digits, for display.
     pub fn short(&self) -> String {
         self.to_string().chars().take(12).collect()
     }
@@ -96,7 +97,6 @@ described_as_text!(
 mod tests {
     use super::*;
 
-    /// `pasted_digest`
     #[test]
     fn pasted_digest_is_taken_as_people_have_it() {
         let digest = Digest::of(b"aegis");

@@ -1,4 +1,4 @@
-//! Durations as milliseconds, written `"30s"` for people and kept as integers in the log.
+//! Durations in milliseconds, and their text forms.
 
 use std::fmt;
 use std::str::FromStr;
@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::text::{described_as_text, serde_as_text};
 
+/// A duration in milliseconds. It is parsed, displayed and serialized with a unit, such as `30s`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Millis(pub u64);
 
@@ -63,7 +64,8 @@ impl fmt::Display for Millis {
     }
 }
 
-/// As people say it, to two units: `4 s`, `1 min 20 s`, `2 h 5 min`, `3 d`.
+/// Formats a duration for messages, using at most two units: `4 s`, `1 min 20 s`, `2 h 5 min`, `3
+/// d`.
 pub fn told(ms: u64) -> String {
     let seconds = ms / 1_000;
     let units = [(86_400, "d"), (3_600, "h"), (60, "min"), (1, "s")];

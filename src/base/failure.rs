@@ -1,4 +1,4 @@
-//! The classes of failure (SPEC §9). Every failed step names one.
+//! Failure classes. Every failed step of a node's update is reported with one.
 
 use std::fmt;
 
@@ -45,6 +45,7 @@ impl Class {
         Self::DiskFull,
     ];
 
+    /// Returns the stable identifier, which matches the serialized form.
     pub const fn code(self) -> &'static str {
         match self {
             Self::VersionMismatch => "version_mismatch",

@@ -1,4 +1,5 @@
-//! Names and numbers of things. A name is checked once, when it is made.
+//! Identifiers of nodes, members, plans and state snapshots. A name is validated once, when it is
+//! parsed.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -11,7 +12,8 @@ use utoipa::ToSchema;
 use super::limits::NAME_LENGTH_MAX;
 use super::text::{described_as_text, serde_as_text};
 
-/// The name of a database node (and of its host's member): `[a-z0-9][a-z0-9-]{0,62}`.
+/// The name of a database node and of the Raft member on its host: `[a-z0-9][a-z0-9-]{0,62}`.
+/// Labels, hooks and scopes use this type for their names too.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct NodeName(Arc<str>);
 
@@ -25,15 +27,18 @@ pub struct MalformedName(pub String);
 #[serde(transparent)]
 pub struct MemberId(pub u64);
 
-/// The number of a plan, assigned by the log; written `p-17`.
+/// The ID of a plan, such as `p-17`. The state machine assigns it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PlanId(pub u64);
 
-/// The number of a maintenance snapshot, assigned by the log; written `s-3`.
+/// The ID of a state snapshot, such as `s-3`. The state machine assigns it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SnapshotId(pub u64);
 
-/// Orders what is intended for a node. Only grows: first by the cluster's incarnation, then by number.
+/// A per-node fencing token that increases with each intent (desired state) given to the node.
+///
+/// Generations compare first by the cluster's incarnation, which increases when the cluster is
+/// recovered, and then by number.
 #[derive(
     Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -48,7 +53,8 @@ impl NodeName {
     }
 }
 
-/// By their text. Copies share it, and walks through two tables mostly compare a name with its copy.
+/// Orders names by their text. Clones share one allocation, and a join of two tables mostly
+/// compares a name with its clone, so pointers are compared first.
 impl Ord for NodeName {
     fn cmp(&self, other: &Self) -> Ordering {
         match Arc::ptr_eq(&self.0, &other.0) {
@@ -90,7 +96,7 @@ impl Generation {
     }
 }
 
-/// Numbers that the log assigns are written behind a letter.
+/// Implements the text form of a numeric ID: a letter, a dash and the number.
 macro_rules! numbered {
     ($type:ident, $letter:literal, $pattern:literal, $example:literal, $description:literal) => {
         impl FromStr for $type {

@@ -1,73 +1,101 @@
-//! Every bound of the system with the argument for it. Defaults an operator may change are in SURFACE's
-//! words; fixed ones say why they are fixed.
+//! The system's limits and timeouts, with the reason for each value. Some are defaults that an
+//! operator can change, and the rest are fixed.
+//!
+//! A *grant* is the leader's decision to disrupt a node. A *permit* is a short lease that the
+//! node's host must then obtain before each disruptive step. *Run time* is the replicated clock
+//! that deadlines use.
 
 use super::duration::Millis;
 
-/// A DNS label's length, so that a name can be a host name too.
+/// The maximum length of a DNS label, so that a node name can also be a host name.
 pub const NAME_LENGTH_MAX: usize = 63;
-/// One entry moves `run` no further than this, so that an outage hardly moves it.
+/// The most that one log entry can advance run time, so that an outage barely counts against
+/// deadlines.
 pub const RUN_STEP_MAX: Millis = Millis(2_000);
-/// A committed tick a second is enough to time steps of seconds, and costs one small entry.
+/// How often the leader commits a tick while a deadline is pending. This is precise enough for
+/// steps that take seconds, and costs one small entry.
 pub const TICK_INTERVAL: Millis = Millis(1_000);
-/// Evidence stays young.
+/// The leader grants only if a majority acknowledged it within this time.
 pub const QUORUM_ACK_AGE_MAX: Millis = Millis(1_000);
+/// An older health sample counts as unknown.
 pub const HEALTH_AGE_MAX: Millis = Millis(3_000);
-/// A grant whose drain permit comes later is made again on fresh evidence.
+/// A drain permit is rejected if its grant is older than this. The leader then grants again with
+/// new samples.
 pub const GRANT_AGE_MAX: Millis = Millis(5_000);
-/// Longer than a slow commit, shorter than what an operator would call "just now".
+/// How long a host may act on a permit after requesting it. This allows for a slow commit, but
+/// keeps a host that was frozen from using an old permit.
 pub const PERMIT_LEASE: Millis = Millis(4_000);
-/// A host that cannot get its permit granted returns the node after this.
+/// How long a host waits for a permit before it returns the node to rotation.
 pub const PERMIT_WAIT: Millis = Millis(30_000);
+/// A host that has had no contact with the cluster for this long counts as isolated.
 pub const ISOLATED_AFTER: Millis = Millis(10_000);
-/// A host gets this long after an outage before the leader calls it late.
+/// Extra time that the leader adds to a step's deadline, so that a host can reconnect and report
+/// after an outage.
 pub const RECONNECT_GRACE: Millis = Millis(15_000);
+/// Default for how long too few databases may be serving before a loss of quorum is declared.
 pub const QUORUM_LOSS_GRACE: Millis = Millis(10_000);
-/// Time for a person to say no before everything is rolled back.
+/// Default time for an operator to intervene before a loss of quorum rolls back every node.
 pub const ROLLBACK_NOTICE: Millis = Millis(10_000);
-/// A host looks at the database this shortly before it acts on an unhealthy node's rollback.
+/// The maximum age of the health probe on which a host bases the rollback of an unhealthy node.
 pub const LOOK_AGE_MAX: Millis = Millis(1_000);
-/// A host reboot takes three to five minutes.
+/// Default for how long a plan waits for an unreachable host. A reboot takes three to five minutes.
 pub const UNREACHABLE_AFTER: Millis = Millis(300_000);
-/// Three tries tell a slow voter from one that cannot take over.
+/// Attempts at a leadership transfer. Three distinguish a slow voter from one that cannot take
+/// over.
 pub const HANDOFF_TRIES_MAX: u32 = 3;
 pub const PENDING_PLANS_MAX: usize = 5;
-/// That a plan remembers; the journal has all.
+/// The number of edits stored in a plan. The journal has all of them.
 pub const EDITS_KEPT: usize = 10;
-/// Of one node: they stand in its row, which is written at each of its steps.
+/// Labels per node. They are stored in the node's row, which is rewritten at each step of its
+/// update.
 pub const LABELS_MAX: usize = 16;
+/// A plan that is not started within this time expires.
 pub const PENDING_EXPIRY: Millis = Millis::seconds(7 * 86_400);
-/// Members answer within a few milliseconds; whoever writes meanwhile tries again.
+/// How long a state snapshot may block writes. Members respond within milliseconds, and blocked
+/// writers retry.
 pub const FENCE_MAX: Millis = Millis(10_000);
-/// A snapshot is not worth waiting for longer: somebody proposes another.
+/// How long a proposed state snapshot may wait to start. After that it is aborted and can be
+/// proposed again.
 pub const SNAPSHOT_WAIT_MAX: Millis = Millis::seconds(300);
-/// For the databases' own backups: below a plan's usual `progress_deadline`, so that it pauses with the better reason.
+/// How long a state snapshot waits for database backups. This is below the default
+/// `progress_deadline`, so that the plan pauses with the more specific reason.
 pub const DATABASE_BACKUP_MAX: Millis = Millis::seconds(20 * 60);
-/// Approvers need days to agree that an administrator must go. What she did before is nobody's objection.
+/// How far back the replacement of an administrator undoes that administrator's token changes.
+/// Approvers may need days to agree on a replacement, and earlier changes are not in dispute.
 pub const OBJECTION_MAX: Millis = Millis::seconds(7 * 86_400);
-/// Without anybody's word, after so many identity epochs. It takes milliseconds, and lets old records go.
+/// Default number of identity epochs between automatic state snapshots. A snapshot takes
+/// milliseconds and lets old state be pruned.
 pub const SNAPSHOT_EVERY: u64 = 100;
 pub const SNAPSHOTS_WAITING_MAX: usize = 10;
-/// Each proves what was before it, so older ones prove nothing more.
+/// The number of state snapshots retained. Each one proves the history before it, so older ones add
+/// nothing.
 pub const SNAPSHOTS_KEPT: usize = 20;
-/// What a plan did is undone within a week, or by another plan. Its story stays in the journal.
+/// How long a finished plan is retained so that it can be rolled back. After that, undoing it takes
+/// a new plan. Its history stays in the journal.
 pub const ROLLBACK_WINDOW: Millis = Millis::seconds(7 * 86_400);
+/// The number of newest plans that are retained regardless of their age.
 pub const PLANS_KEPT: usize = 20;
-/// Of a busy week no more: hosts keep the binaries of far fewer.
+/// The most plans retained for `ROLLBACK_WINDOW`. Hosts keep the previous binaries of far fewer.
 pub const RECENT_PLANS_KEPT: usize = 50;
-/// After so many plans a snapshot is taken by itself, so that memory stays flat where nobody takes any.
+/// A state snapshot is taken automatically after this many plans, so that memory use stays bounded
+/// even if no operator takes one.
 pub const SNAPSHOT_EVERY_PLANS: u64 = 50;
-/// Beyond that the lowest floors become one for all keys: too much is fetched anew, and nothing old is served.
+/// The most cache keys with their own minimum epoch. Beyond this, the lowest are merged into one
+/// minimum for all keys. That may refetch valid values, but never serves stale ones.
 pub const FLOORS_MAX: usize = 10_000;
 pub const CACHE_KEY_LENGTH_MAX: usize = 255;
-/// A yes on Friday is for Monday, too, and not for the plan that nobody remembers.
+/// How long an approval is valid: long enough to span a weekend, but not to start a forgotten plan.
 pub const APPROVAL_TTL: Millis = Millis::seconds(4 * 86_400);
+/// The most idempotency keys that the cluster stores.
 pub const REQUEST_KEYS_MAX: usize = 10_000;
-/// One principal's share of them: more than one person or script writes in a day.
+/// The most idempotency keys per principal. This is more than an operator or a script uses in a
+/// day.
 pub const REQUEST_KEYS_OF_ONE_MAX: usize = 2_000;
 pub const REQUEST_KEY_LENGTH_MAX: usize = 255;
 pub const REQUEST_KEY_TTL: Millis = Millis::seconds(86_400);
 pub const REASON_LENGTH_MAX: usize = 1_000;
-/// Metadata of a release repository stands in one entry of the log; this is enough for a thousand releases.
+/// A release repository's metadata must fit in one log entry. This is enough for a thousand
+/// releases.
 pub const METADATA_SIZE_MAX: usize = 512 << 10;
 pub const URL_LENGTH_MAX: usize = 2_048;
 pub const TOKEN_TTL: Millis = Millis::seconds(90 * 86_400);
@@ -75,10 +103,13 @@ pub const JOIN_TOKEN_TTL: Millis = Millis::seconds(3_600);
 pub const TOKENS_MAX: usize = 10_000;
 pub const NODES_MAX: usize = 1_000;
 pub const VOTERS_MAX: usize = 5;
-/// Values within values of a message, an entry or a row: ours are a dozen deep, and a thread's stack carries this many.
+/// The maximum nesting depth of a decoded message, log entry or row. Valid ones are about a dozen
+/// levels deep, and this many fit on a thread's stack.
 pub const NESTING_MAX: usize = 64;
+/// The leader logs a warning if its clock differs from the cluster's wall time by more than this.
 pub const CLOCK_SKEW_MAX: Millis = Millis(10_000);
-/// A stop waits so long for a member that lags behind a cache invalidation: a third of what a host waits for its permit.
+/// How long a database stop waits for members that have not applied a cache invalidation. This is a
+/// third of `PERMIT_WAIT`.
 pub const CACHE_BARRIER_MAX: Millis = Millis::seconds(10);
-/// Uploads whose versions are remembered; a host keeps the files of fewer.
+/// The number of uploaded releases recorded in the cluster state. Hosts keep the files of fewer.
 pub const UPLOADS_MAX: u64 = 16;

@@ -1,5 +1,7 @@
-//! Words everything else is said in: ids, digests, durations, versions, failure classes, bounds.
-//! No rule of the product and no input or output lives here.
+//! Basic types that every other module uses: IDs, digests, durations, versions, failure classes and
+//! limits.
+//!
+//! This is the lowest layer. It contains no update logic and performs no I/O.
 
 pub(crate) mod text;
 

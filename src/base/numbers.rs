@@ -1,11 +1,13 @@
-//! Quorum arithmetic. Counts are of the configured members, never of the living ones.
+//! Quorum arithmetic. `count` is always the number of configured members, including unreachable
+//! ones.
 
-/// More than half of `count`.
+/// Returns the smallest number that is more than half of `count`.
 pub const fn majority(count: usize) -> usize {
     count / 2 + 1
 }
 
-/// The greatest number that a majority of `count` reaches, of whom the rest did not say.
+/// Returns the highest value that a majority of `count` members has reached, or `None` if fewer
+/// than a majority reported a value.
 pub fn reached_by_majority(told: impl IntoIterator<Item = u64>, count: usize) -> Option<u64> {
     let mut told: Vec<u64> = told.into_iter().collect();
     told.sort_unstable_by(|a, b| b.cmp(a));

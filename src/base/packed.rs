@@ -1,13 +1,17 @@
-//! Reading MessagePack that may be anybody's: bounded in depth, for a decoder follows what is nested on its thread's
-//! stack, and a stack that overflows takes the whole process with it.
+//! MessagePack decoding with a nesting limit, for untrusted input.
+//!
+//! The decoder recurses into nested values. Without a limit, a crafted message could overflow the
+//! stack and abort the whole process.
 
 use serde::de::DeserializeOwned;
 
 use super::limits::NESTING_MAX;
 
-/// Room for most rows, records and entries. A buffer that grows from nothing is copied six times on its way there.
+/// Initial buffer capacity that fits most state rows, journal records and log entries. A buffer
+/// that starts empty is reallocated six times before it reaches this size.
 pub const USUAL_BYTES: usize = 1_000;
 
+/// Decodes `bytes`, rejecting values nested deeper than `NESTING_MAX`.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, rmp_serde::decode::Error> {
     let mut reader = rmp_serde::Deserializer::from_read_ref(bytes);
     reader.set_max_depth(NESTING_MAX);
@@ -20,7 +24,7 @@ mod tests {
 
     use super::decode;
 
-    /// `[[[…]]]`.
+    /// Encodes `depth` nested arrays: `[[[…]]]`.
     fn nested(deep: usize) -> Vec<u8> {
         let mut bytes = vec![0x91; deep];
         bytes.push(0xc0);

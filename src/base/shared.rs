@@ -1,5 +1,7 @@
-//! An ordered map whose copies share their rows. A copy costs one reference, and a change to one of them copies the
-//! row it changes and the references around it: whoever reads the state may keep it while entries are applied.
+//! A copy-on-write ordered map, used for the tables of the cluster state.
+//!
+//! Cloning increments one reference count. A write copies only the changed row and the pointers
+//! around it, so a reader can cheaply hold a copy of the state while log entries are applied.
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;
@@ -13,11 +15,13 @@ use std::sync::Arc;
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// A change copies as many references at most, and one for each group that there is: few for a thousand rows, and
-/// still microseconds for a hundred thousand.
+/// The maximum number of rows in a group. A write copies up to this many pointers, plus one per
+/// group. That is little for a thousand rows, and still takes only microseconds for a hundred
+/// thousand.
 const GROUP_MAX: usize = 64;
 
-/// Rows in key order, in groups that are never empty.
+/// An ordered map whose clones share unchanged rows. Rows are stored in key order, in non-empty
+/// groups.
 pub struct Map<K, V>(Arc<Vec<Arc<Group<K, V>>>>);
 
 type Row<K, V> = Arc<(K, V)>;
@@ -59,7 +63,8 @@ impl<K, V> Map<K, V> {
         self.iter().map(|(_, value)| value)
     }
 
-    /// Every row that may differ from a copy's, in order. Asked the other way round, the same rows are left out.
+    /// Returns, in key order, every row that may differ from `copy`. Shared groups are skipped, and
+    /// swapping the two maps skips the same rows.
     pub fn unshared<'a>(&'a self, copy: &'a Self) -> impl Iterator<Item = (&'a K, &'a V)> {
         let mut theirs = copy.0.iter();
         self.0
@@ -89,7 +94,7 @@ impl<K: Ord, V> Map<K, V> {
         self.find(key).is_ok()
     }
 
-    /// The rows that both have, in order.
+    /// Returns the keys that are in both maps, in order, with both values.
     pub fn join<'a, W>(
         &'a self,
         other: &'a Map<K, W>,
@@ -99,7 +104,7 @@ impl<K: Ord, V> Map<K, V> {
             .filter_map(move |(key, value)| Some((key, value, other(key)?)))
     }
 
-    /// Group and place of the row, or where it would have to be.
+    /// Returns the group and index of `key`. If it is absent, `Err` holds its insertion point.
     fn find<Q: Ord + ?Sized>(&self, key: &Q) -> Result<(usize, usize), (usize, usize)>
     where
         K: Borrow<Q>,
@@ -130,7 +135,7 @@ impl<K: Ord + Clone, V: Clone> Map<K, V> {
         Some(&mut Arc::make_mut(row).1)
     }
 
-    /// Copies every row that is shared.
+    /// Iterates over mutable values. Each shared row that the iterator visits is copied.
     pub fn iter_mut(&mut self) -> EachMut<'_, K, V> {
         let groups = Arc::make_mut(&mut self.0).iter_mut();
         let rows: AllRowsMut<'_, K, V> = groups.flat_map(|group| Arc::make_mut(group).iter_mut());
@@ -144,7 +149,7 @@ impl<K: Ord + Clone, V: Clone> Map<K, V> {
         self.iter_mut().map(|(_, value)| value)
     }
 
-    /// Gives the value that stood there.
+    /// Inserts a row and returns the previous value, if any.
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         let found = self.find(&key);
         let row = Arc::new((key, value));
@@ -184,7 +189,8 @@ impl<K: Ord + Clone, V: Clone> Map<K, V> {
     }
 }
 
-/// A type of its own, since a call through a pointer for each row would cost more than most walks do with it.
+/// An iterator over the rows of a `Map`. It is a dedicated type because mapping each row through a
+/// function pointer would cost more than most loop bodies.
 #[derive(Debug, Clone)]
 pub struct Iter<'a, K, V>(AllRows<'a, K, V>);
 
@@ -203,7 +209,8 @@ impl<K, V> DoubleEndedIterator for Iter<'_, K, V> {
     }
 }
 
-/// Finds rows for keys that are asked in rising order: one walk through `rows`, in place of a search for each.
+/// Returns a lookup function over sorted `rows`, which must be called with ascending keys. All
+/// lookups together take one pass, instead of one search each.
 pub fn in_order<'a, K: Ord + 'a, V>(
     rows: impl IntoIterator<Item = (&'a K, V)>,
 ) -> impl FnMut(&K) -> Option<V> {
@@ -243,7 +250,7 @@ impl<K: fmt::Debug, V: fmt::Debug> fmt::Debug for Map<K, V> {
     }
 }
 
-/// Panics where there is no such row, as the standard library's maps do.
+/// Panics if the key is absent, like the standard library's maps.
 impl<K: Ord + Borrow<Q>, Q: Ord + ?Sized, V> Index<&Q> for Map<K, V> {
     type Output = V;
 
@@ -330,7 +337,7 @@ mod tests {
         );
     }
 
-    /// A thousand rows, put in by turns from both ends.
+    /// Builds a map of a thousand rows, inserted alternately from both ends.
     fn thousand() -> Map<u64, String> {
         let both_ends = (0..500).flat_map(|number| [number, 999 - number]);
         both_ends
@@ -342,7 +349,7 @@ mod tests {
     fn it_does_what_the_standard_map_does() {
         let mut map = thousand();
         let mut known: BTreeMap<u64, String> = (0..1_000).map(|n| (n, n.to_string())).collect();
-        // A step that has no divisor in common with 1,500 meets every number once.
+        // 7 is coprime to 1,500, so this visits every number once.
         for number in (0..1_500).map(|turn| turn * 7 % 1_500) {
             match number % 3 {
                 0 => assert_eq!(map.remove(&number), known.remove(&number)),

@@ -1,6 +1,7 @@
-//! Types whose only outside form is text: written by `Display`, read by `FromStr`, described by a pattern.
+//! Macros for types that are serialized as strings, and a helper that formats lists of names.
 
-/// Both directions for one type; what `FromStr` refuses is an error of the format.
+/// Implements `Serialize` through `Display` and `Deserialize` through `FromStr`. A parse error
+/// becomes a deserialization error.
 macro_rules! serde_as_text {
     ($type:ty) => {
         impl serde::Serialize for $type {
@@ -18,7 +19,7 @@ macro_rules! serde_as_text {
     };
 }
 
-/// How the API's document describes such a text: its pattern, an example, and what it is.
+/// Implements the OpenAPI schema of a string type from a pattern, an example and a description.
 macro_rules! described_as_text {
     ($type:ty, $pattern:literal, $example:literal, $description:literal) => {
         impl utoipa::PartialSchema for $type {
@@ -38,7 +39,8 @@ macro_rules! described_as_text {
 
 pub(crate) use {described_as_text, serde_as_text};
 
-/// Names within a sentence: of many, the first few and how many more.
+/// Joins names with commas. A list of more than seven is shortened to the first five and "and N
+/// more".
 pub fn few(names: &[impl std::borrow::Borrow<str>]) -> String {
     match names.split_at_checked(5) {
         Some((first, more)) if more.len() > 2 => {

@@ -1,5 +1,5 @@
-//! The cluster version: which entries may stand in the log and what applying them computes. Not the version
-//! of this program, and not the database's.
+//! The cluster version, which determines the entries that the Raft log may contain and how they are
+//! applied. It is independent of the versions of aegis-updates and of the database.
 
 use std::fmt;
 
@@ -34,13 +34,13 @@ impl Default for Cluster {
 }
 
 impl Supported {
-    /// This daemon's own.
+    /// The range that this build supports.
     pub const OURS: Self = Self {
         oldest: Cluster::FIRST,
         newest: Cluster::SECOND,
     };
 
-    /// Of a daemon that does not say.
+    /// The range assumed for a daemon that does not report one.
     pub const FIRST: Self = Self {
         oldest: Cluster::FIRST,
         newest: Cluster::FIRST,
@@ -50,7 +50,7 @@ impl Supported {
         self.oldest <= version && version <= self.newest
     }
 
-    /// Fails with what a person should know and do.
+    /// Returns an error that tells the operator what to do if `version` is outside this range.
     pub fn check(self, version: Cluster) -> Result<(), String> {
         if self.includes(version) {
             return Ok(());

@@ -1,11 +1,14 @@
-//! What is cached under a key may be served from an epoch on, its floor. Floors are in the log, so every member knows them;
-//! the values are each member's own.
+//! The replicated part of the cache.
+//!
+//! Each member holds cached values in its own memory. Only the minimum valid cache epoch of each
+//! key is replicated, so an invalidation reaches every member through the Raft log.
 
 use serde::{Deserialize, Serialize};
 
+/// The oldest cache epoch from which a value for `key` may be served.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Floor {
     pub key: String,
-    /// Only rises.
+    /// Never decreases.
     pub epoch: u64,
 }

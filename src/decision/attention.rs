@@ -1,6 +1,9 @@
-//! What needs a person though no plan waits for it: nodes that are down, silent, changed by somebody else or left on
-//! another version. From any such state the commands named here lead to one version everywhere; the simulation types
-//! them to see that.
+//! Builds the list of conditions that `status` and `explain` show to an operator.
+//!
+//! It combines the reasons that plans are waiting with problems that no plan is handling, such as
+//! nodes that are down, unreachable, externally changed or on another version. From any such state,
+//! the suggested commands must lead to one version on all nodes. The simulation runs them to verify
+//! that.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,7 +39,7 @@ use crate::plans::version;
 use crate::releases::quarantine::Quarantine;
 use crate::snapshots;
 
-/// All that is waited for and all that needs a person, as the leader sees it now; the most pressing first.
+/// Returns everything that the cluster is waiting for or that needs an operator, most urgent first.
 pub fn explain(state: &State, view: &ClusterView) -> Vec<Wait> {
     let mut waits = in_turn(state, view, decide(state, view).waits);
     if !view.leads {
@@ -45,7 +48,7 @@ pub fn explain(state: &State, view: &ClusterView) -> Vec<Wait> {
     let waiting = |plan: &&Plan| plan.status == Status::Pending;
     let plans = state.plans.open().filter(waiting);
     waits.extend(plans.map(|plan| pending(state, plan)));
-    // There may be a thousand of them.
+    // Use a set, because there may be a thousand nodes.
     let said: BTreeSet<String> = waits.iter().flat_map(whom).map(str::to_owned).collect();
     let nodes = state.nodes.values();
     let nodes = nodes.filter(|node| !said.contains(node.name.as_str()));
@@ -73,7 +76,8 @@ pub fn explain(state: &State, view: &ClusterView) -> Vec<Wait> {
     waits
 }
 
-/// While an irreversible release is rolled that is said, and no way back is offered that would be refused.
+/// Adds a notice for each active irreversible plan. Past the point of no return, it also removes
+/// rollback suggestions, which would be rejected.
 fn no_way_back(state: &State, waits: &mut Vec<Wait>) {
     for plan in state.live_plans().filter(|plan| plan.is_irreversible()) {
         if plan.past_no_return {
@@ -89,7 +93,8 @@ fn no_way_back(state: &State, waits: &mut Vec<Wait>) {
     }
 }
 
-/// Behind a point of no return the backups are a way out, too. A restore that failed is tried again.
+/// Suggests restoring the database backups after a point of no return, or retrying a restore that
+/// failed.
 fn restoring(state: &State, waits: &mut [Wait]) {
     let help = |when: &str, plan| Help {
         when: when.to_owned(),
@@ -104,7 +109,7 @@ fn restoring(state: &State, waits: &mut [Wait]) {
     for wait in waits {
         let rolls = |help: &Help| help.command.starts_with("aegis-updates roll ");
         if let Some((node, (plan, ended))) = failed {
-            // No release is the right one for half of a backup.
+            // No release can run on a partially restored backup.
             wait.help.retain(|help| !rolls(help));
             if wait.subject.as_deref() == Some(node.name.as_str()) {
                 if let progress::Status::NeedsOperator { detail, .. } = ended {
@@ -124,7 +129,8 @@ fn restoring(state: &State, waits: &mut [Wait]) {
     }
 }
 
-/// A mended release is an update, whose usual gates stay shut while several nodes are down.
+/// Adds the flags that a suggested roll-forward needs. It is an ordinary update, so the default
+/// checks would block it while several nodes are down.
 fn with_those_that_are_left(state: &State, view: &ClusterView, waits: &mut [Wait]) {
     let helps = waits.iter_mut().flat_map(|wait| &mut wait.help);
     for help in helps.filter(|help| help.command == FORWARD) {
@@ -148,16 +154,19 @@ fn with_those_that_are_left(state: &State, view: &ClusterView, waits: &mut [Wait
     }
 }
 
-/// Whom it is about, and whom its commands are for.
+/// Returns the names that a wait mentions: its subject and the last argument of each suggested
+/// command.
 fn whom(wait: &Wait) -> impl Iterator<Item = &str> {
     let helped = wait.help.iter();
     let helped = helped.filter_map(|help| help.command.split(' ').next_back());
     wait.subject.as_deref().into_iter().chain(helped)
 }
 
-/// While one node is out of service most gates are shut for the next, and all of them say just that.
+/// Removes redundant waits. While one node is out of service, most checks block the next node for
+/// that same reason.
 fn in_turn(state: &State, view: &ClusterView, mut waits: Vec<Wait>) -> Vec<Wait> {
-    // Of a node that is next and silent the gates say that it was not heard, and not what follows.
+    // If the next node is unreachable, replace its blocked checks with a wait that also says what
+    // happens next.
     for plan in state.live_plans() {
         for wait in waits
             .iter_mut()
@@ -180,7 +189,7 @@ fn in_turn(state: &State, view: &ClusterView, mut waits: Vec<Wait>) -> Vec<Wait>
         .map(|wait| wait.subject.clone())
         .collect();
     waits.retain(|wait| !(wait.code.starts_with("gate_") && later.contains(&wait.subject)));
-    // The same where another plan has it out of service.
+    // Likewise, if another plan holds the slot, report only the slot check.
     let slots = waits
         .iter()
         .filter(|wait| wait.code == slot && wait.plan.is_some());
@@ -189,12 +198,12 @@ fn in_turn(state: &State, view: &ClusterView, mut waits: Vec<Wait>) -> Vec<Wait>
         wait.code == slot || !wait.code.starts_with("gate_") || !slots.contains(&wait.subject)
     });
     let mut said = BTreeSet::new();
-    // A silent host may be in the way of several.
+    // One unreachable host can cause several waits. Keep one per subject.
     waits.retain(|wait| wait.code.starts_with("gate_") || said.insert(wait.subject.clone()));
     waits
 }
 
-/// What a plan waits for that nobody has executed.
+/// Describes what a plan that has not been executed is waiting for.
 pub fn pending(state: &State, plan: &Plan) -> Wait {
     if let Err(fenced) = preconditions::epoch_fence(state, plan) {
         let cancel = format!("aegis-updates plan cancel {}", plan.id);
@@ -224,11 +233,12 @@ pub fn pending(state: &State, plan: &Plan) -> Wait {
     }
 }
 
+/// Returns the node's most serious problem, if it has one.
 fn of_node(state: &State, view: &ClusterView, node: &Node) -> Option<Wait> {
     let name = &node.name;
     let host = view.hosts.get(name)?;
     let Some(sample) = host.fresh() else {
-        // A leader that has just begun has heard nobody.
+        // A newly elected leader has no samples yet, so allow time for them to arrive.
         let silent = host.silent_for > HEALTH_AGE_MAX;
         return silent.then(|| waiting::daemon_silent(name, host.probed).since(host.silent_for.0));
     };
@@ -262,14 +272,14 @@ fn down(state: &State, view: &ClusterView, node: &Node, host: &Host, sample: &Sa
         None if sample.remarks.trouble.is_some() => Vec::new(),
         None => one_version::helps(state, &runs(state, view), Some(&node.name)),
     };
-    // It may well have fallen ill by itself.
+    // The release is not necessarily the cause of the failure.
     releases.into_iter().fold(wait, |wait, help| {
         let when = format!("if the release is the cause, {}", help.when);
         wait.help(when, help.command)
     })
 }
 
-/// What a person should know before a plan begins.
+/// Returns the warnings to show an operator before a plan starts.
 pub fn cautions(state: &State, view: &ClusterView) -> Vec<String> {
     let of_nodes = state
         .nodes
@@ -290,7 +300,7 @@ pub fn cautions(state: &State, view: &ClusterView) -> Vec<String> {
     all.chain(settings).collect()
 }
 
-/// Databases that were started with other settings than are configured now.
+/// Reports databases whose configured settings have changed since they were started.
 fn configured(state: &State, view: &ClusterView) -> Option<Wait> {
     let changed = changed_settings(state, view).map(|(name, _)| name.as_str());
     let changed: Vec<&str> = changed.collect();
@@ -308,7 +318,7 @@ fn changed_settings<'a>(
     })
 }
 
-/// Two versions, and no plan that is at work on it.
+/// Reports nodes that run different binaries while no plan is active.
 fn mixed(state: &State, view: &ClusterView) -> Option<Wait> {
     let runs = runs(state, view);
     let mut versions: BTreeMap<Digest, Vec<&str>> = BTreeMap::new();
@@ -324,14 +334,15 @@ fn mixed(state: &State, view: &ClusterView) -> Option<Wait> {
     });
     let told = told.collect::<Vec<_>>().join("; ");
     let mut wait = waiting::mixed(&told, is_by_scope(state, &runs));
-    // What each team wants for itself is nobody's to undo.
+    // Do not suggest undoing versions that differ by scope on purpose.
     if wait.kind != WaitKind::Offer {
         wait.help = one_version::helps(state, &runs, None);
     }
     Some(wait)
 }
 
-/// Each scope runs one version, and so do all other nodes: somebody rolls them apart.
+/// Returns whether each scope runs one version, and so do the nodes outside all scopes. Such a
+/// difference is taken to be deliberate.
 fn is_by_scope(state: &State, runs: &BTreeMap<&NodeName, Digest>) -> bool {
     let is_one = |is_in: &dyn Fn(&NodeName) -> bool| {
         let theirs = runs.iter().filter(|(name, _)| is_in(name));
@@ -348,7 +359,8 @@ fn is_by_scope(state: &State, runs: &BTreeMap<&NodeName, Digest>) -> bool {
         && scopes().all(|scope| is_one(&|name| scope.nodes.contains(name)))
 }
 
-/// Later snapshots wait behind it.
+/// Reports a state snapshot that is waiting for database backups, which also delays later
+/// snapshots.
 fn backups(snapshot: &snapshots::Snapshot) -> Option<Wait> {
     let missing: Vec<&str> = snapshot.without_backup().map(NodeName::as_str).collect();
     let detail = format!(
@@ -361,7 +373,7 @@ fn backups(snapshot: &snapshots::Snapshot) -> Option<Wait> {
         .then(|| Wait::new(WaitKind::Offer, "backing_up", None, detail).help("to abort it", abort))
 }
 
-/// By the newest snapshot that says anything of it.
+/// Reports members whose state differed from the majority's in the newest committed state snapshot.
 fn other_records(state: &State) -> Vec<Wait> {
     let mut taken = state.snapshots.values().rev();
     let newest =
@@ -371,7 +383,8 @@ fn other_records(state: &State) -> Vec<Wait> {
     members.map(waiting::other_records).collect()
 }
 
-/// Nodes that run what must not run any more. Nothing stops them: a database that serves is worth more than none.
+/// Reports nodes that run a revoked release. They are not stopped, because that would cause an
+/// outage.
 fn revoked(state: &State, view: &ClusterView) -> Vec<Wait> {
     let runs = runs(state, view);
     let wait = |quarantine: &Quarantine| {
@@ -394,7 +407,8 @@ fn revoked(state: &State, view: &ClusterView) -> Vec<Wait> {
     known.filter_map(wait).collect()
 }
 
-/// Either the release or a builder is not what it seems. It is told until somebody has dealt with it.
+/// Reports releases that a builder could not reproduce, until they are quarantined. Either the
+/// release or the builder may be compromised.
 fn disputed(state: &State) -> impl Iterator<Item = Wait> {
     let all = state
         .repositories
@@ -404,7 +418,7 @@ fn disputed(state: &State) -> impl Iterator<Item = Wait> {
     open.map(|(_, dispute)| waiting::disputed(dispute))
 }
 
-/// What each node runs, else what would be started.
+/// Returns the binary that each node runs or, if its database is down, would start.
 fn runs<'a>(state: &'a State, view: &ClusterView) -> BTreeMap<&'a NodeName, Digest> {
     let of = |node: &'a Node| {
         let sample = view.hosts.get(&node.name).and_then(Host::fresh);
@@ -415,7 +429,8 @@ fn runs<'a>(state: &'a State, view: &ClusterView) -> BTreeMap<&'a NodeName, Dige
     state.nodes.values().filter_map(of).collect()
 }
 
-/// As a node that runs it says, else as a plan does.
+/// Returns the version of a binary according to a node that runs it, or else a plan. Falls back to
+/// the short digest.
 fn version_of(state: &State, view: &ClusterView, digest: Digest) -> String {
     let samples = view.hosts.values().filter_map(Host::fresh);
     let mut said = samples.filter(|sample| sample.digest == Some(digest));
@@ -431,7 +446,7 @@ fn version_of(state: &State, view: &ClusterView, digest: Digest) -> String {
     said.or_else(planned).unwrap_or_else(|| digest.short())
 }
 
-/// The repository has a newer release than every node runs.
+/// Reports a release in the repository that is newer than what every node runs.
 fn released(state: &State, view: &ClusterView) -> Option<Wait> {
     let repository = state.repositories.get(&())?;
     let newest = roll_newest::offered(state)?;
@@ -449,7 +464,8 @@ fn released(state: &State, view: &ClusterView) -> Option<Wait> {
     is_new.then(|| waiting::released(&newest.version, window, &against))
 }
 
-/// It was taken back after its plan had ended: who wants it again knows its version.
+/// Returns whether a rollback plan undid this release. Such a release is not advertised again, but
+/// can still be rolled by version.
 fn was_left(state: &State, release: Digest) -> bool {
     let mut left = state.plans.values().filter_map(|plan| plan.takes_back);
     left.any(|plan| {

@@ -1,5 +1,5 @@
-//! The replacement of the cluster's CA: it goes on when every member has done what the present phase asks, and until
-//! then it is said who has not.
+//! Drives a rotation of the cluster's certificate authority (CA). The rotation advances when every
+//! member has completed the current phase.
 
 use crate::base::ids::NodeName;
 use crate::decision::waiting::{self, Wait};
@@ -8,6 +8,7 @@ use crate::fleet::view::ClusterView;
 use crate::machine::commands::{AdvanceAuthority, Command};
 use crate::machine::state::State;
 
+/// Returns the command that advances the rotation, if every member is ready.
 pub fn next(state: &State, view: &ClusterView) -> Option<Command> {
     let step = state.head.authority.as_ref()?.step;
     let is_due = behind(state, view, step).is_empty();
@@ -17,6 +18,7 @@ pub fn next(state: &State, view: &ClusterView) -> Option<Command> {
     })
 }
 
+/// Describes a rotation in progress, naming the members that it is waiting for.
 pub fn wait(state: &State, view: &ClusterView) -> Option<Wait> {
     let step = state.head.authority.as_ref()?.step;
     Some(waiting::replacing_ca(
@@ -25,7 +27,8 @@ pub fn wait(state: &State, view: &ClusterView) -> Option<Wait> {
     ))
 }
 
-/// A member that is not heard may come back with what it trusted when it went.
+/// Returns the members that have not completed `step`. Unreachable members are included, because
+/// they may return with their old trust settings.
 fn behind<'a>(state: &'a State, view: &ClusterView, step: Step) -> Vec<&'a NodeName> {
     let has_done = |node: &NodeName| {
         let host = view.hosts.get(node);

@@ -1,4 +1,39 @@
-//! One look at state and view: at most one proposal, perhaps a handoff, and every reason to wait.
+//! The leader's next action, computed from the replicated state and its current view of the
+//! cluster.
+//!
+//! `decide` runs the stages below in order, and returns at the first one that yields a command or a
+//! leadership transfer. If none does, it returns the reasons that the plans are waiting.
+//!
+//! ```text
+//!   State + ClusterView
+//!            |
+//!            v
+//!   leader of an opened term? ---- no ----> wait
+//!            |
+//!            v
+//!   work that no plan still wants? -------> RevertNode
+//!            |
+//!            v
+//!   for each active plan:
+//!     quorum lost? -----------------------> LoseQuorum
+//!     node unhealthy or overdue? ---------> FailNode
+//!     host unreachable too long? ---------> HandleUnreachable
+//!     otherwise, by status:
+//!       InProgress  (rollout)  --+--------> Grant, or a leadership
+//!       RollingBack (rollback) --+          transfer (or FailHandoff)
+//!       paused, stopping or blocked: collect the wait reasons
+//!            |
+//!            v
+//!   CA rotation phase complete? ----------> AdvanceCaRotation
+//!   automatic rollback or roll due? ------> RollBackRevoked, RollNewest
+//!   host reachability changed? -----------> RecordUnreachable
+//!            |
+//!            v
+//!           wait
+//! ```
+//!
+//! A `Grant` allows one node to be disrupted. `decide` keeps nothing between calls, so a new leader
+//! needs no recovery procedure.
 
 use crate::base::ids::MemberId;
 use crate::decision::waiting::{self, Wait};
@@ -8,13 +43,15 @@ use crate::machine::commands::Command;
 use crate::machine::state::State;
 use crate::plans::plan::{Plan, Status};
 
-/// What the leader does now.
+/// The result of one call to `decide`.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Decision {
-    /// One proposal per plan in flight: the next is decided on state that includes this one.
+    /// The command to append. There is at most one, so that the next decision is based on state
+    /// that includes it.
     pub proposal: Option<Command>,
-    /// Leadership goes to this member; whoever leads then decides anew.
+    /// The member to transfer leadership to. The new leader then makes its own decision.
     pub handoff: Option<MemberId>,
+    /// The reasons that plans are waiting.
     pub waits: Vec<Wait>,
 }
 
@@ -34,7 +71,10 @@ impl Decision {
     }
 }
 
-/// Decides only on state that includes the first entry of its own term.
+/// Returns the leader's next action.
+///
+/// It acts only once the state includes the opening entry of the current term. Before that, the
+/// state may lack entries that earlier leaders committed.
 pub fn decide(state: &State, view: &ClusterView) -> Decision {
     if !view.leads || !state.head.term.opened || state.head.term.number != view.term {
         return Decision::wait(vec![waiting::not_leading()]);
@@ -75,6 +115,8 @@ fn for_plan(state: &State, view: &ClusterView, plan: &Plan) -> Decision {
     }
 }
 
+/// Explains why a plan in progress starts no more nodes: it is about to roll back, or is being
+/// cancelled.
 fn stopping(state: &State, plan: &Plan) -> Wait {
     match plan.notice_until_run_ms {
         Some(until) => waiting::rollback_notice(plan).within(until.saturating_sub(state.run_ms())),

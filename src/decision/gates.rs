@@ -1,5 +1,9 @@
-//! The gates that rest on what the leader alone sees now, beside those that every member judges (`machine::gates`).
-//! Evidence too old is unknown, and unknown is unsafe. Stored health opens nothing here.
+//! The safety checks (gates) that the leader runs before it grants the update or rollback of a
+//! node.
+//!
+//! This module adds the checks that need the leader's current view to those in `machine::gates`,
+//! which every member repeats. Only recent health samples count. An old sample is unknown and
+//! therefore unsafe, and the health stored in the cluster state never passes a check.
 
 use crate::base::ids::MemberId;
 use crate::base::limits::QUORUM_ACK_AGE_MAX;
@@ -13,7 +17,7 @@ use crate::machine::state::State;
 use crate::plans::gates::{BlockedGate, Gate};
 use crate::plans::plan::Plan;
 
-/// Every gate that is shut for updating this node now.
+/// Returns every check that currently blocks the update of `node`.
 pub fn for_update(state: &State, view: &ClusterView, plan: &Plan, node: &Node) -> Vec<BlockedGate> {
     let mut blocked = Vec::new();
     blocked.extend(quorum_acknowledged(view).err());
@@ -27,7 +31,8 @@ pub fn for_update(state: &State, view: &ClusterView, plan: &Plan, node: &Node) -
     blocked
 }
 
-/// The gates of a rollback: an unhealthy node waits for nothing but the quorum.
+/// Returns every check that currently blocks the rollback of `node`. An unhealthy node needs only a
+/// Raft quorum and a stable membership.
 pub fn for_rollback(
     state: &State,
     view: &ClusterView,
@@ -42,12 +47,13 @@ pub fn for_rollback(
     blocked
 }
 
+/// Returns the health of every node that has a recent sample.
 pub fn seen(view: &ClusterView) -> Seen<'_> {
     let hosts = view.hosts.iter();
     Seen::new(hosts.filter_map(|(name, host)| Some((name, host.fresh_health()?))))
 }
 
-/// The same, for the record.
+/// Returns the recent health samples in the form that a grant records.
 pub fn evidence(view: &ClusterView) -> Vec<Evidence> {
     let seen = view.hosts.iter().filter_map(|(name, host)| {
         let sample = host.fresh()?;
@@ -60,6 +66,7 @@ pub fn evidence(view: &ClusterView) -> Vec<Evidence> {
     seen.collect()
 }
 
+/// Checks that a majority of the voters acknowledged this leader recently.
 pub fn quorum_acknowledged(view: &ClusterView) -> Result<(), BlockedGate> {
     match view.quorum_ack_age {
         Some(age) if age <= QUORUM_ACK_AGE_MAX => Ok(()),
@@ -74,7 +81,9 @@ pub fn quorum_acknowledged(view: &ClusterView) -> Result<(), BlockedGate> {
     }
 }
 
-/// The voters that could carry on if this host and every slot holder's never came back.
+/// Checks that the caught-up voters would still form a majority if `candidate` and every node that
+/// holds a slot (and so may be down) never came back. Clusters with fewer than three voters are
+/// exempt.
 pub fn members(state: &State, view: &ClusterView, candidate: &Node) -> Result<(), BlockedGate> {
     let configured = &state.head.membership.voters;
     if configured.len() < 3 {
@@ -111,7 +120,8 @@ pub fn members(state: &State, view: &ClusterView, candidate: &Node) -> Result<()
     Err(BlockedGate::new(Gate::Members, detail))
 }
 
-/// As the state says it, and as consensus does: a change that is made and not applied here yet counts too.
+/// Checks that no membership change is in progress. It also consults Raft, which knows of changes
+/// that this member has not applied yet.
 fn membership(
     state: &State,
     view: &ClusterView,
@@ -139,7 +149,7 @@ fn safe_to_stop(view: &ClusterView, node: &Node) -> Result<(), BlockedGate> {
     }
 }
 
-/// A voter as people know it: by its node, where it has one.
+/// Returns the name of a member's node, or `member N` if it has none.
 fn called(state: &State, member: MemberId) -> String {
     let node = state.node_of_member(member);
     node.map_or_else(|| format!("member {member}"), |node| node.name.to_string())

@@ -1,4 +1,7 @@
-//! To whom leadership goes before the leader's own node is taken.
+//! Chooses the member that takes over leadership before the leader's own node is updated.
+//!
+//! Without the transfer, a release that takes down its host would also take down the member that
+//! must decide to roll back.
 
 use crate::base::ids::MemberId;
 use crate::fleet::node::Node;
@@ -8,12 +11,13 @@ use crate::machine::state::State;
 use crate::plans::plan::Plan;
 use crate::plans::progress::Status;
 
-/// True when this node must not be taken before leadership has left it.
+/// Returns whether leadership must move before `node` can be disrupted.
 pub fn is_due(state: &State, view: &ClusterView, node: &Node) -> bool {
     gates::handoff(state, view.me, node).is_err()
 }
 
-/// A caught-up voter: done or outside the plan before not yet due, never one that holds a slot.
+/// Returns a caught-up voter that holds no slot, and so is not being disrupted. Voters that the
+/// plan has finished or does not include are preferred.
 pub fn target(state: &State, view: &ClusterView, plan: &Plan) -> Option<MemberId> {
     let mut targets: Vec<(bool, &Node)> = state
         .head

@@ -1,4 +1,5 @@
-//! What is due whatever the plan does next: reverts, nodes that fell ill, hosts that are late or gone.
+//! Checks that run regardless of a plan's next step. They revert work that is no longer wanted, and
+//! detect unhealthy nodes, missed deadlines and unreachable hosts.
 
 use crate::base::duration::{Millis, told};
 use crate::base::failure::Class;
@@ -14,7 +15,8 @@ use crate::plans::plan::{Plan, Status};
 use crate::plans::progress::{self, Progress, Step};
 use crate::plans::strategy::Strategy;
 
-/// A node before its boundary whose plan does not want it taken any more is put back.
+/// Returns a revert for a node whose plan no longer wants its current work. Only a node before its
+/// commit point (its restart permit) can be reverted.
 pub fn revert(state: &State) -> Option<Command> {
     let unwanted = |node: &&Node| {
         let Some(intent) = node.intent.as_ref().filter(|_| node.answered.is_none()) else {
@@ -38,7 +40,8 @@ pub fn revert(state: &State) -> Option<Command> {
     }))
 }
 
-/// A skipped or failed node is no longer wanted by its plan, though the plan goes on.
+/// Returns whether the node's status in the plan still matches `goal`. It does not if the node was
+/// skipped or failed while the plan continues.
 fn in_motion(plan: &Plan, node: &Node, goal: &Goal) -> bool {
     let fits = |status: &progress::Status| match goal {
         Goal::Rollback { .. } if !plan.is_rollback() => {
@@ -51,6 +54,8 @@ fn in_motion(plan: &Plan, node: &Node, goal: &Goal) -> bool {
         .is_some_and(|progress| fits(&progress.status))
 }
 
+/// Returns the command for the first failure found in `plan`: a loss of quorum, or a node that is
+/// unhealthy, overdue or unreachable.
 pub fn due(state: &State, view: &ClusterView, plan: &Plan) -> Option<Command> {
     if plan.notice_until_run_ms.is_none()
         && let Some(lost) = quorum::lost_for_good(state, view, plan)
@@ -71,7 +76,7 @@ pub fn due(state: &State, view: &ClusterView, plan: &Plan) -> Option<Command> {
         .find_map(|(name, progress, node)| {
             let host = host(name)?;
             if progress.is_drained() {
-                // Its host may be off, and its database down: that is what it is for, until its time is over.
+                // A drained host may be off and its database down until the drain period ends.
                 let is_over = plan
                     .until
                     .is_some_and(|until| until.run_ms <= state.run_ms());
@@ -83,7 +88,8 @@ pub fn due(state: &State, view: &ClusterView, plan: &Plan) -> Option<Command> {
         })
 }
 
-/// Updated, and unhealthy for longer than the grace while the plan is live.
+/// Fails an updated node that has been unhealthy for longer than `health_grace` while its plan is
+/// active.
 fn fell_ill(
     state: &State,
     view: &ClusterView,
@@ -99,7 +105,7 @@ fn fell_ill(
     };
     let ill = ill.filter(|since| *since > grace)?;
     let counts = progress.status == progress::Status::Updated && !plan.takes_back(&node.name);
-    // Too few databases is a loss of quorum, which has its own answer.
+    // If too few databases are serving, the quorum-loss handling applies instead.
     if !counts || quorum::is_being_lost(state, view, plan).is_err() {
         return None;
     }
@@ -107,7 +113,8 @@ fn fell_ill(
     Some(fail(plan, node, Class::HealthGateFailed, detail))
 }
 
-/// The host answers the leader but not this generation, long after its own deadline.
+/// Fails a node whose host is reachable but has not finished a step well after the host's own
+/// deadline for it.
 fn is_late(
     state: &State,
     plan: &Plan,
@@ -116,7 +123,8 @@ fn is_late(
     progress: &Progress,
 ) -> Option<Command> {
     let sample = host.fresh()?;
-    // Its own checks may have no answer for long. What does not get on pauses the plan in the end.
+    // The host's configured checks can keep a healthy node soaking for a long time. If it never
+    // finishes, `progress_deadline` pauses the plan.
     let soaks = sample.healthy && sample.step == Some(Step::Soaking);
     if soaks
         && matches!(&progress.status, progress::Status::Updating { step } if *step == sample.step)
@@ -140,7 +148,7 @@ fn is_late(
         progress::Status::Updating { step } | progress::Status::RollingBack { step } => {
             let (name, deadline, class) = of_step(&plan.strategy, *step);
             let more = match step {
-                // The last one may have to be checked until then.
+                // In a hard fork, a node cannot rejoin until the last node is verified.
                 Some(Step::Rejoining) if plan.strategy.hard_fork => {
                     plan.strategy.deadlines.verify.0
                 }
@@ -162,7 +170,8 @@ fn is_late(
     })
 }
 
-/// It is told once when a host of a live plan is lost, and once when it is back.
+/// Records that a host in an active plan became unreachable or reachable again. Each change is
+/// recorded once.
 pub fn cut_off(state: &State, view: &ClusterView) -> Option<Command> {
     state.live_plans().find_map(|plan| {
         let mut host = in_order(&view.hosts);
@@ -183,7 +192,8 @@ pub fn cut_off(state: &State, view: &ClusterView) -> Option<Command> {
     })
 }
 
-/// The host is silent for longer than a reboot takes, and the plan has work for it.
+/// Gives up on a node that the plan is waiting for, once its host has been unreachable for longer
+/// than `unreachable_after`.
 fn is_gone(plan: &Plan, node: &Node, host: &Host, progress: &Progress) -> Option<Command> {
     let silent = host.fresh().is_none() && host.silent_for > plan.strategy.unreachable_after;
     let waited_for = matches!(
@@ -216,14 +226,15 @@ fn fail(plan: &Plan, node: &Node, class: Class, detail: String) -> Command {
     })
 }
 
-/// How long the host itself gives its node in a step after which it would go back.
+/// Returns the host's own timeout for `step`, if it is a step whose failure leads to a rollback.
 pub fn patience(plan: &Plan, node: &Node, step: Step) -> Option<Millis> {
     let decides = matches!(step, Step::Restarting | Step::Verifying | Step::Rejoining);
     let (_, usual, _) = of_step(&plan.strategy, Some(step));
     decides.then(|| Millis(usual.0.saturating_add(for_data_ms(plan, node, Some(step)))))
 }
 
-/// Data are copied or restored between stop and start.
+/// Returns the extra time allowed for copying or restoring data, which happens between the stop and
+/// the start.
 fn for_data_ms(plan: &Plan, node: &Node, step: Option<Step>) -> u64 {
     let moves_data = plan.backs_up_data() || plan.restores(&node.name).is_some();
     match step {
@@ -232,7 +243,7 @@ fn for_data_ms(plan: &Plan, node: &Node, step: Option<Step>) -> u64 {
     }
 }
 
-/// A step's name, the most time its host may need for it, and the class of its failure.
+/// Returns a step's name, the longest that a host may need for it, and its failure class.
 fn of_step(strategy: &Strategy, step: Option<Step>) -> (&'static str, Millis, Class) {
     let deadlines = &strategy.deadlines;
     let Some(step) = step else {
@@ -246,9 +257,11 @@ fn of_step(strategy: &Strategy, step: Option<Step>) -> (&'static str, Millis, Cl
         ),
         Step::Drained => (u64::MAX, Class::DrainFailed),
         Step::Flushing => (deadlines.flush.0, Class::FlushFailed),
-        // What is kept and what is laid beside it have that time each.
+        // The deadline applies once to backing up the current binary and once to placing the new
+        // one.
         Step::BackingUp => (deadlines.backup.0.saturating_mul(2), Class::ApplyFailed),
-        // The wait for the restart permit falls into this step, and for balancers where a daemon began anew.
+        // This step includes the wait for the restart permit and, if the daemon restarted, another
+        // wait for load balancers.
         Step::Swapping => (
             deadlines
                 .backup

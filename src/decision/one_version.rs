@@ -1,5 +1,7 @@
-//! The commands that lead a cluster to one version: back, by taking an update back, or on, by rolling a release again
-//! that some node runs already. Those that are sure to get there come first.
+//! Suggests commands that bring a cluster with mixed versions back to one version.
+//!
+//! A remedy either rolls back an earlier update or rolls out a release that some node already runs.
+//! The remedies most likely to succeed come first.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,22 +19,26 @@ use crate::plans::spec::{Binary, Release};
 use crate::plans::version::is_older;
 use crate::releases::quarantine::Quarantine;
 
-/// What is offered at most: more is no help at night.
+/// The most remedies to suggest. A longer list does not help during an incident.
 const OFFERED_MAX: usize = 2;
 
-/// How sure a way is to end on one version; the first is offered first.
+/// The kind of a remedy, ordered from most to least likely to end on one version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Sure {
-    /// Nothing but skipped nodes is missing.
+    /// Roll the newest plan's release again. It succeeded on every node that was not skipped.
     Proven,
+    /// A rollback that leaves every node on the same binary.
     BackToOne,
+    /// Roll a release that has not failed.
     On,
+    /// A rollback that leaves mixed versions.
     Back,
-    /// It failed on some node before.
+    /// Roll a release that has failed on a node before.
     OnAgain,
 }
 
-/// `runs`: what each node runs, or would be started. `ill`: only what changes this node helps.
+/// Returns the best remedies. `runs` is the binary that each node runs or would start. If
+/// `affected` is set, only remedies that change that node's binary are considered.
 pub fn helps(
     state: &State,
     runs: &BTreeMap<&NodeName, Digest>,
@@ -49,7 +55,7 @@ pub fn helps(
             continue;
         }
         let way = way_back(plan, &back, runs);
-        // An older release than the one before is a way only where it ends on one version.
+        // Suggest rolling back an older plan only if that ends on one version.
         if way.0 == Sure::BackToOne || ways.is_empty() {
             ways.push(way);
         }
@@ -62,7 +68,8 @@ pub fn helps(
             ways.push(way_on(state, &updates, release));
         }
     }
-    // Newest first among those that are equally sure; of two ways to one version the surer.
+    // The stable sort keeps equally ranked remedies newest first. Only the best one per version is
+    // kept.
     ways.sort_by_key(|(sure, _, _)| *sure);
     let mut led_to = BTreeSet::new();
     let ways = ways
@@ -109,7 +116,7 @@ fn way_on(state: &State, updates: &[&Plan], release: &Release) -> (Sure, String,
     let newest = updates.iter().find(of_it);
     let newest_id = updates.first().map_or(PlanId(0), |plan| plan.id);
     let sure = match newest {
-        // Of an older release that says nothing: a newer one was wanted since.
+        // Only the newest plan counts. An older release has been superseded since it succeeded.
         Some(plan) if only_skipped_are_missing(plan) && plan.id == newest_id => Sure::Proven,
         _ if updates.iter().filter(of_it).any(|plan| has_failed(plan)) => Sure::OnAgain,
         _ => Sure::On,
@@ -118,7 +125,8 @@ fn way_on(state: &State, updates: &[&Plan], release: &Release) -> (Sure, String,
         let running = node.database.version.as_deref().unwrap_or_default();
         is_older(version, running)
     };
-    // A swap that was cut short, or somebody else's file: what runs is then where the node would go back to.
+    // The installed file differs from the running binary after an interrupted swap or an external
+    // change. The running binary is then the rollback target.
     let differs = |node: &Node| {
         let installed = node.database.installed;
         node.database
@@ -146,7 +154,8 @@ fn way_on(state: &State, updates: &[&Plan], release: &Release) -> (Sure, String,
     (sure, version.to_string(), Help { when, command })
 }
 
-/// The releases of earlier plans that some node runs: `roll VERSION` finds them again.
+/// Returns the releases of earlier plans that some node runs. `roll VERSION` can find these without
+/// a URL.
 fn known<'a>(updates: &[&'a Plan], runs: &BTreeMap<&NodeName, Digest>) -> Vec<&'a Release> {
     let mut seen = BTreeSet::new();
     let releases = updates.iter().filter_map(|plan| plan.release.as_ref());
@@ -166,7 +175,8 @@ fn only_skipped_are_missing(plan: &Plan) -> bool {
     plan.nodes.values().all(done)
 }
 
-/// Its release was at fault, as far as one can tell.
+/// Returns whether the plan failed or was rolled back without an operator's request, which suggests
+/// a faulty release.
 fn has_failed(plan: &Plan) -> bool {
     let turned = plan.turn.as_ref().map(|turn| turn.class);
     let by_hand = turned == Some(Class::ManualRollbackRequested);

@@ -1,5 +1,5 @@
-//! In which order nodes are taken: unhealthy ones first, then followers, the leader's node last. Worked out
-//! anew at every look, since leadership moves.
+//! The order in which nodes are updated or rolled back: unhealthy nodes first, then followers, and
+//! the leader's node last. It is recomputed for every decision, because leadership can move.
 
 use crate::base::ids::NodeName;
 use crate::base::shared::in_order;
@@ -9,7 +9,7 @@ use crate::machine::state::State;
 use crate::plans::plan::Plan;
 use crate::plans::strategy::Order;
 
-/// The nodes in the order of an update.
+/// Returns the named nodes in update order.
 pub fn forward<'a>(
     state: &'a State,
     view: &ClusterView,
@@ -24,7 +24,7 @@ pub fn forward<'a>(
     nodes
 }
 
-/// The first of [`forward`], of nodes that come in the order of their names.
+/// Returns the node that is first in update order, without sorting. `nodes` must be in name order.
 pub fn first<'a>(
     view: &ClusterView,
     order: Order,
@@ -39,11 +39,13 @@ pub fn first<'a>(
 
 fn rank<'a>(view: &ClusterView, order: Order, node: &'a Node, is_sick: bool) -> impl Ord + use<'a> {
     let zone = node.zone.as_ref().filter(|_| order == Order::Zone);
-    // Within its wave only: the next wave waits for the whole one, the leader's node included.
+    // The leader's node is last only within its zone, because the next zone waits for this whole
+    // one.
     (!is_sick, zone, leads(view, node), &node.name)
 }
 
-/// The nodes in the order of a rollback: unhealthy, then most recently changed, the leader's last.
+/// Returns the named nodes in rollback order: unhealthy nodes first, the leader's node last, and
+/// otherwise the most recently changed first.
 pub fn back<'a>(
     state: &'a State,
     view: &ClusterView,
@@ -69,6 +71,7 @@ pub fn back<'a>(
     nodes
 }
 
+/// Returns whether a recent sample shows the node as unhealthy. A node of unknown health is not.
 pub fn is_sick(view: &ClusterView, node: &Node) -> bool {
     view.hosts
         .get(&node.name)

@@ -1,4 +1,7 @@
-//! What keeps a paused plan from going on when it is resumed. Whatever does is named, and resuming is not offered.
+//! Explains why a plan is paused and suggests what to do.
+//!
+//! If the plan would pause again immediately, the suggestions address the obstacle instead of
+//! offering to resume.
 
 use crate::base::ids::NodeName;
 use crate::base::limits::HEALTH_AGE_MAX;
@@ -11,12 +14,13 @@ use crate::plans::gates::Gate;
 use crate::plans::plan::{Direction, Plan, Status as PlanStatus};
 use crate::plans::progress::Status;
 
+/// Returns the wait for a paused plan, with the commands that would help.
 pub fn wait(state: &State, view: &ClusterView, plan: &Plan) -> Wait {
     let spare = has_one_to_spare(state, view, plan);
     let silent = |node: &Node| {
         let status = plan.nodes.get(&node.name).map(|node| &node.status);
         let skipped = matches!(status, Some(Status::Skipped { .. }));
-        // A skipped one is missed only where nobody else can be spared.
+        // A skipped node matters only if the cluster has no other node to spare.
         let is_missed = is_silent(view, &node.name) && !(skipped && spare);
         is_missed.then(|| Silent {
             node: node.name.clone(),
@@ -58,7 +62,7 @@ fn is_silent(view: &ClusterView, name: &NodeName) -> bool {
     host.is_some_and(|host| host.fresh().is_none() && host.silent_for > HEALTH_AGE_MAX)
 }
 
-/// Skipping that node, whose host is silent, is enough for the plan to go on, or to end.
+/// Returns whether skipping this unreachable node is enough for the plan to continue or end.
 pub fn goes_on_without(state: &State, view: &ClusterView, plan: &Plan, name: &NodeName) -> bool {
     let skips = |status: &Status| status.skip(String::new()).is_ok();
     let can_be_skipped = plan.nodes.get(name).is_some_and(|node| skips(&node.status));
@@ -72,7 +76,7 @@ pub fn goes_on_without(state: &State, view: &ClusterView, plan: &Plan, name: &No
     can_be_skipped && plan.may_leave_behind() && goes_on
 }
 
-/// One more node may leave while those that are missing stay away: of daemons and databases enough are left.
+/// Returns whether enough voters and databases would remain if one more node went down.
 fn has_one_to_spare(state: &State, view: &ClusterView, plan: &Plan) -> bool {
     let voters = view.voters.values();
     let able = voters.filter(|voter| voter.caught_up).count();
@@ -84,21 +88,21 @@ fn has_one_to_spare(state: &State, view: &ClusterView, plan: &Plan) -> bool {
     (able > majority(view.voters.len()) || view.voters.len() < 3) && healthy > needed
 }
 
-/// What holds a paused plan up.
+/// The conditions that keep a paused plan from continuing.
 #[derive(Debug, Default)]
 struct Obstacles {
     silent: Vec<Silent>,
-    /// Nodes that failed, or are out of service for nothing.
+    /// Nodes that failed, or that are unhealthy or out of service with no work in progress.
     failed: Vec<NodeName>,
-    /// Its release is not rolled any more.
+    /// Whether the plan's release is quarantined.
     is_quarantined: bool,
 }
 
-/// A node whose daemon nobody hears.
+/// A node whose daemon is unreachable.
 #[derive(Debug)]
 struct Silent {
     node: NodeName,
-    /// And the plan can then go on.
+    /// Whether skipping the node would let the plan continue.
     can_be_skipped: bool,
 }
 
@@ -128,7 +132,7 @@ fn paused(plan: &Plan, obstacles: &Obstacles) -> Wait {
         _ => Direction::Forward,
     };
     let can_turn = of == Direction::Forward && plan.can_turn();
-    // What is held up would be paused again at once.
+    // A blocked plan would pause again as soon as it was resumed.
     let stands = obstacles.is_quarantined || !obstacles.failed.is_empty();
     if obstacles.silent.is_empty() && !(stands && can_turn) {
         let when = match plan.cancelling {
@@ -159,7 +163,8 @@ fn paused(plan: &Plan, obstacles: &Obstacles) -> Wait {
     }
 }
 
-/// A database that is down makes none. `stands`: resuming was not offered, because of it.
+/// Suggests how to continue without database backups, which a database that is down cannot take.
+/// `is_blocked` is set if an obstacle kept resuming from being suggested.
 fn without_backups(wait: Wait, plan: &Plan, stands: bool) -> Wait {
     let id = plan.id;
     let pass = format!("aegis-updates plan override {id} snapshot --reason TEXT");
@@ -175,7 +180,7 @@ fn without_backups(wait: Wait, plan: &Plan, stands: bool) -> Wait {
 fn resume(plan: &Plan) -> String {
     let id = plan.id;
     match plan.status {
-        // A person has to say which way.
+        // After a loss of quorum, the operator must choose the direction.
         PlanStatus::Paused {
             of: Direction::Forward,
             quorum_lost: true,

@@ -1,4 +1,7 @@
-//! Whether the leader appends a host's permit: its gates must hold at this moment, not when it was taken.
+//! The leader's checks before it appends a permit to the Raft log.
+//!
+//! A permit is the lease that a host requests immediately before it drains or restarts its node.
+//! The cluster may have changed since the node's grant, so the safety checks run again.
 
 use crate::base::ids::NodeName;
 use crate::base::limits::CACHE_BARRIER_MAX;
@@ -12,6 +15,8 @@ use crate::machine::state::State;
 use crate::plans::gates::{BlockedGate, Gate};
 use crate::plans::progress::{Progress, Status, Step};
 
+/// Returns an error if the leader must not append `permit` now. The rollback of an unhealthy node
+/// skips the check of the other databases.
 pub fn may(
     state: &State,
     view: &ClusterView,
@@ -42,9 +47,12 @@ pub fn may(
     databases(state, &gates::seen(view), plan, node).map_err(shut)
 }
 
-/// A database is not stopped before the other members have applied the invalidations up to entry `owed`: its clients go
-/// to their hosts next, and must not find there what it has just changed. A silent member is not waited for, one that lags
-/// only for a while, and the way back waits for nobody.
+/// Delays a database's stop until the other members have applied the cache invalidations up to log
+/// index `required_index`.
+///
+/// The node's clients move to those hosts, and must not read values there that they have just
+/// changed. The barrier ignores unreachable members, waits at most `CACHE_BARRIER_MAX`, and does
+/// not apply to rollbacks.
 pub fn cache_barrier(
     state: &State,
     view: &ClusterView,

@@ -1,4 +1,7 @@
-//! Quorum loss of the databases: counted of the configured, and only what is known to be lost is lost.
+//! Detects that too few databases are serving. This is the quorum of the databases, not of Raft.
+//!
+//! The threshold is based on all configured nodes. A database counts as lost only if it is known
+//! not to be serving.
 
 use crate::base::duration::Millis;
 use crate::base::ids::NodeName;
@@ -11,8 +14,8 @@ use crate::machine::state::State;
 use crate::plans::gates::{BlockedGate, Gate};
 use crate::plans::plan::Plan;
 
-/// Proposed once too few databases have been known to serve for longer than the grace.
-/// A rollback is the answer to it, and is not stopped by it.
+/// Returns a `LoseQuorum` command once too many databases have been down for longer than the grace
+/// period. Plans of kind `Rollback` are exempt, because a rollback is the remedy.
 pub fn lost_for_good(state: &State, view: &ClusterView, plan: &Plan) -> Option<Command> {
     if !plan.can_turn() {
         return None;
@@ -28,7 +31,7 @@ pub fn lost_for_good(state: &State, view: &ClusterView, plan: &Plan) -> Option<C
     }))
 }
 
-/// Nothing is taken while too few databases are known to serve, however short it has been.
+/// Blocks updates as soon as too many databases are down, without waiting for the grace period.
 pub fn is_being_lost(state: &State, view: &ClusterView, plan: &Plan) -> Result<(), BlockedGate> {
     let lost = lost(state, view);
     if lost.len() < losses_needed(state, plan) {
@@ -41,14 +44,14 @@ pub fn is_being_lost(state: &State, view: &ClusterView, plan: &Plan) -> Result<(
     ))
 }
 
-/// How many must be lost for fewer than min(majority, min_available) to be left.
+/// Returns how many databases must be down to leave fewer than `min(majority, min_available)`.
 fn losses_needed(state: &State, plan: &Plan) -> usize {
     let nodes = state.nodes.len();
     let needed = majority(nodes).min(plan.strategy.min_available_of(nodes));
     (nodes + 1).saturating_sub(needed)
 }
 
-/// The databases known not to serve, the longest lost first.
+/// Returns the databases that are known to be down and for how long, longest first.
 fn lost(state: &State, view: &ClusterView) -> Vec<(NodeName, Millis)> {
     let mut host = in_order(&view.hosts);
     let mut lost: Vec<(NodeName, Millis)> = state
@@ -60,12 +63,13 @@ fn lost(state: &State, view: &ClusterView) -> Vec<(NodeName, Millis)> {
     lost
 }
 
-/// Its host says so, or its host is silent and the leader's own probe fails. Unknown counts neither way.
+/// Returns how long a database has been down. It is down if its host reports that, or if the host
+/// is unreachable and the leader's own probe fails. Returns `None` if it is healthy or unknown.
 fn lost_since(host: &Host) -> Option<Millis> {
     if host.fresh().is_some() {
         return host.unhealthy_for;
     }
-    // A look that found it serving began the loss anew.
+    // A successful probe restarts the count.
     let since = host.served_ago.map_or(host.silent_for, |served_ago| {
         served_ago.min(host.silent_for)
     });

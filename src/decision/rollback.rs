@@ -1,5 +1,7 @@
-//! The next act of a plan that takes nodes back. Its gates are its own: an unhealthy node waits for nothing
-//! but the quorum.
+//! Chooses the next action of a plan whose status is `RollingBack`.
+//!
+//! A rollback has its own safety checks. An unhealthy node needs only a Raft quorum and a stable
+//! membership.
 
 use crate::decision::decide::Decision;
 use crate::decision::rollout::{blocked_by_silent, grant, hand_over, host_works, is_stale};
@@ -14,6 +16,8 @@ use crate::machine::state::State;
 use crate::plans::plan::Plan;
 use crate::plans::progress::Status;
 
+/// Returns the next rollback grant or leadership transfer, or the reasons for waiting. No further
+/// node is rolled back once one needs an operator.
 pub fn next(state: &State, view: &ClusterView, plan: &Plan) -> Decision {
     let broken = plan
         .nodes
@@ -55,8 +59,9 @@ pub fn next(state: &State, view: &ClusterView, plan: &Plan) -> Decision {
     Decision::wait(waits)
 }
 
-/// Its newest generation is being worked on: a rollback that can still begin, or an update not past its
-/// boundary, which is reverted first.
+/// Returns whether the host must finish its current work before the node gets a rollback grant.
+/// That work is a rollback whose grant needs no renewal, a revert, or an update that has no restart
+/// permit yet and is reverted first.
 fn works_on_it(state: &State, view: &ClusterView, node: &Node) -> bool {
     let Some(intent) = node.intent.as_ref().filter(|_| node.answered.is_none()) else {
         return false;

@@ -1,4 +1,8 @@
-//! The next act of a plan that goes forward.
+//! Chooses the next action of a plan that is moving forward.
+//!
+//! Once every node has staged the release, the leader proposes a *grant* for the next node, which
+//! allows its host to disrupt it. The grant gives the node a *slot* in the disruption budget. If a
+//! safety check blocks that, the result explains the wait.
 
 use crate::base::duration::Millis;
 use crate::base::ids::NodeName;
@@ -19,6 +23,7 @@ use crate::plans::progress::{Progress, Status, Step};
 use crate::plans::spec::Kind;
 use crate::plans::strategy::{OnNodeFailure, OnUnreachable};
 
+/// Returns the plan's next grant or leadership transfer, or the reasons that it is waiting.
 pub fn next(state: &State, view: &ClusterView, plan: &Plan) -> Decision {
     let mut waits = Vec::new();
     for (name, progress, node) in plan.nodes.join(&state.nodes) {
@@ -43,8 +48,8 @@ pub fn next(state: &State, view: &ClusterView, plan: &Plan) -> Decision {
     grant_next(state, view, plan, waits)
 }
 
-/// A grant that its host never began, and may not begin any more, is made again on fresh evidence; so is one that an
-/// operator released, when its host is heard again.
+/// Returns a new grant for a node in progress that needs one, if its host is reachable and the
+/// checks pass. A node needs one if its grant expired unused, or if an operator released its slot.
 fn in_hand(state: &State, view: &ClusterView, plan: &Plan, node: &Node) -> Option<Command> {
     let released = node.intent.is_none() && node.slot.is_none();
     let again = released || is_stale(state, view, node);
@@ -56,7 +61,8 @@ fn in_hand(state: &State, view: &ClusterView, plan: &Plan, node: &Node) -> Optio
     (heard && blocked.is_empty()).then(|| grant(view, plan, node, purpose))
 }
 
-/// An unhealthy node of a plan that leads back waits for nothing but the quorum, as in any rollback.
+/// Returns the purpose of a grant for `node` and the checks that block it. In a plan of kind
+/// `Rollback`, an unhealthy node gets the relaxed rollback checks.
 fn gates_of(
     state: &State,
     view: &ClusterView,
@@ -71,7 +77,8 @@ fn gates_of(
     (Purpose::Update, blocked)
 }
 
-/// The grant is unanswered and can no longer be begun: another term's, or too old.
+/// Returns whether the node has an unused grant that can no longer get a drain permit, because it
+/// is too old or from another term.
 pub fn is_stale(state: &State, view: &ClusterView, node: &Node) -> bool {
     let Some(granted) = node
         .intent
@@ -111,7 +118,8 @@ fn grant_next(state: &State, view: &ClusterView, plan: &Plan, mut waits: Vec<Wai
     }
 }
 
-/// Leadership leaves this member first; with nobody to take it, that is recorded.
+/// Transfers leadership away from this member. If no voter can take over, it proposes to record the
+/// failed transfer.
 pub fn hand_over(state: &State, view: &ClusterView, plan: &Plan) -> Decision {
     match handoff::target(state, view, plan) {
         Some(target) => Decision {
@@ -125,6 +133,7 @@ pub fn hand_over(state: &State, view: &ClusterView, plan: &Plan) -> Decision {
     }
 }
 
+/// Builds a grant for `node`, including the health samples that justify it.
 pub fn grant(view: &ClusterView, plan: &Plan, node: &Node, purpose: Purpose) -> Command {
     let mut evidence = gates::evidence(view);
     Command::Grant(Grant {
@@ -138,10 +147,12 @@ pub fn grant(view: &ClusterView, plan: &Plan, node: &Node, purpose: Purpose) -> 
     })
 }
 
-/// As much as a database may need that reads all its data first.
+/// The shortest extended verify deadline to suggest. It allows for a database that reads all its
+/// data at startup.
 const LONG: Millis = Millis::seconds(600);
 
-/// The wait for a host that works on its node.
+/// Describes the wait for a host that is working on its node, including what happens if the
+/// database stays unhealthy.
 pub fn host_works(state: &State, view: &ClusterView, plan: &Plan, node: &Node) -> Wait {
     if plan.nodes.get(&node.name).is_some_and(Progress::is_drained) {
         let until = plan.until.map_or(0, |until| until.run_ms);
@@ -179,7 +190,7 @@ pub fn host_works(state: &State, view: &ClusterView, plan: &Plan, node: &Node) -
         Kind::Restart => waiting::before(plan),
         Kind::Update | Kind::Drain | Kind::Rollback => back.version.clone(),
     });
-    // A node that fails on its way back needs a person.
+    // A node that fails during a rollback needs an operator.
     let goes_on = matches!(progress.status, Status::Updating { .. }) && !plan.leads_back();
     let back = back.filter(|_| goes_on);
     let left_ms = patience.0.saturating_sub(for_ms);
@@ -207,7 +218,8 @@ pub fn host_works(state: &State, view: &ClusterView, plan: &Plan, node: &Node) -
     }
 }
 
-/// A host that the plan waits for is silent: how long, and what the strategy does about it.
+/// Describes the wait for an unreachable host: how long it has lasted, and what the plan's strategy
+/// does next.
 pub fn silent(state: &State, view: &ClusterView, plan: &Plan, name: &NodeName) -> Wait {
     let silent_for = view.hosts.get(name).map_or(0, |host| host.silent_for.0);
     let can_be_skipped = goes_on_without(state, view, plan, name);
@@ -233,7 +245,7 @@ pub fn is_heard(view: &ClusterView, name: &NodeName) -> bool {
     host.is_some_and(|host| host.fresh().is_some())
 }
 
-/// Names the slot holder that does not answer, with what an operator can do about it.
+/// Returns a wait for each unreachable node, other than `candidate`, that holds a slot.
 pub fn blocked_by_silent(state: &State, view: &ClusterView, candidate: &Node) -> Vec<Wait> {
     let holders = state.slots_besides(&candidate.name);
     let silent = holders.filter(|node| !is_heard(view, &node.name));

@@ -1,5 +1,5 @@
-//! What is done though nobody types it, where an administrator asked for that and while every node is well: a
-//! revoked release is left, and the newest signed one rolled.
+//! Starts plans automatically, if an administrator has enabled that: the rollback of a revoked
+//! release, or the roll of the newest signed one. Neither starts unless every node is healthy.
 
 use crate::base::ids::NodeName;
 use crate::fleet::node::Node;
@@ -9,6 +9,7 @@ use crate::machine::starting::ready_to_start;
 use crate::machine::state::State;
 use crate::policy::Reason;
 
+/// Returns the automatic rollback or roll that can start now. A rollback takes priority.
 pub fn next(state: &State, view: &ClusterView) -> Option<Command> {
     let left = leave_revoked::due(state).map(|(plan, _)| LeaveRevoked { plan: plan.id });
     let rolled = || {
@@ -24,7 +25,8 @@ pub fn next(state: &State, view: &ClusterView) -> Option<Command> {
         .then_some(due)
 }
 
-/// Nothing begins by itself while one of them is there.
+/// Returns a reason for each node that prevents an automatic start because it is unhealthy,
+/// unreachable, not ready or externally changed.
 pub fn unwell<'a>(
     state: &'a State,
     sample: impl Fn(&NodeName) -> Option<&'a Sample>,
@@ -37,7 +39,8 @@ pub fn unwell<'a>(
     unwell.map(|node| Reason::Unwell(node.name.clone()))
 }
 
-/// Why the newest release will not be rolled when its hours come, as things stand.
+/// Returns the reasons that would currently keep the newest release from being rolled when its
+/// window opens.
 pub fn against(state: &State, view: &ClusterView) -> Vec<Reason> {
     let Some((_, mut against)) = roll_newest::against(state) else {
         return Vec::new();

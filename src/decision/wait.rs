@@ -1,11 +1,13 @@
-//! One thing that is waited for, as data: what it is, since when, what follows by itself, what helps.
+//! `Wait`, the structured description of a condition that delays a plan or needs an operator.
+//! `decision::wait_reasons` builds the individual ones.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::base::ids::{NodeName, PlanId};
 
-/// The way on where there is none back.
+/// The command that replaces an irreversible release with a newer one when a rollback is
+/// impossible.
 pub const FORWARD: &str = "aegis-updates roll VERSION --irreversible --instead";
 
 /// A condition that a plan is waiting for, or that needs an operator.
@@ -72,6 +74,7 @@ impl Wait {
         }
     }
 
+    /// Creates a condition that clears automatically.
     pub fn passing(code: &str, subject: &impl ToString, detail: impl Into<String>) -> Self {
         Self::new(WaitKind::Passing, code, Some(subject.to_string()), detail)
     }
@@ -81,27 +84,32 @@ impl Wait {
         Self::new(WaitKind::NeedsPerson, code, subject, detail)
     }
 
+    /// Attributes the condition to `plan`, for use when several plans are active.
     pub fn of_plan(mut self, plan: PlanId) -> Self {
         self.plan = Some(plan);
         self.detail = format!("{} ({plan})", self.detail);
         self
     }
 
+    /// Sets how long the condition has lasted.
     pub fn since(mut self, for_ms: u64) -> Self {
         self.for_ms = Some(for_ms);
         self
     }
 
+    /// Sets what happens next without operator action.
     pub fn then(mut self, next: impl Into<String>) -> Self {
         self.next = Some(next.into());
         self
     }
 
+    /// Sets the time until that happens.
     pub fn within(mut self, left_ms: u64) -> Self {
         self.left_ms = Some(left_ms);
         self
     }
 
+    /// Adds a suggested command.
     pub fn help(mut self, when: impl Into<String>, command: impl Into<String>) -> Self {
         self.help.push(Help {
             when: when.into(),
@@ -110,12 +118,12 @@ impl Wait {
         self
     }
 
-    /// Past the point of no return.
+    /// Suggests rolling forward, for a plan that is past its point of no return.
     pub fn help_forward(self) -> Self {
         self.help("to roll forward to a newer release", FORWARD)
     }
 
-    /// The daemon of a silent host, or the host itself.
+    /// Suggests starting the daemon of an unreachable host, or removing the host if it is lost.
     pub fn help_the_silent(self, node: &NodeName) -> Self {
         self.help(
             format!("on {node}, if the host is up"),

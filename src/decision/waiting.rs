@@ -1,5 +1,7 @@
-//! Why nothing happens at this moment, and what needs a person. Every such sentence of the program stands here, with
-//! what follows by itself and what helps. When each of them holds is worked out elsewhere.
+//! The text of the conditions that delay a plan or need an operator.
+//!
+//! Each function builds a `Wait` with a description, what happens next and suggested commands. The
+//! other modules of `decision` determine when each one applies.
 
 use std::collections::BTreeSet;
 
@@ -33,7 +35,7 @@ pub fn no_leader(code: &str, why: &str) -> Wait {
         .help("on each unreachable host", "systemctl start aegis-updates")
 }
 
-/// `silent`: the hosts that gave no answer. `why`: what came instead, of one of them.
+/// `unreachable` lists the hosts that did not respond, and `why` is the error from one of them.
 pub fn no_quorum(silent: &[&str], why: Option<&str>) -> Wait {
     let detail = match silent.is_empty() {
         true => "all daemons are reachable, but no leader has been elected yet".to_owned(),
@@ -55,7 +57,7 @@ pub fn no_quorum(silent: &[&str], why: Option<&str>) -> Wait {
         )
 }
 
-/// `voter`: the one whose host must be on.
+/// `voter` is the only voter, whose host must be up.
 pub fn two_nodes(voter: &str) -> Wait {
     let detail =
         format!("a two-node cluster has one voter: no roll can run while {voter}'s host is down");
@@ -73,7 +75,7 @@ pub fn new_settings(nodes: &[&str]) -> Wait {
 }
 
 pub fn staging(plan: &Plan, node: &NodeName, for_ms: u64) -> Wait {
-    /// Most releases have arrived by then.
+    /// Most downloads finish within this time.
     const USUAL_MS: u64 = 20_000;
     let wait = Wait::passing("staging", node, format!("{node} is fetching the release"))
         .then("the first update starts when every node has the release")
@@ -85,12 +87,13 @@ pub fn staging(plan: &Plan, node: &NodeName, for_ms: u64) -> Wait {
     }
 }
 
-/// What a node does that a plan has taken out of service.
+/// Describes the current step of a node that has a grant.
 pub fn doing(step: Option<Step>) -> &'static str {
     step.map_or("next in line", Step::doing)
 }
 
-/// `unwell`: the last answer of a database that should be healthy in this step.
+/// `health_error` is the database's last failed health response. It is shown only in steps in which
+/// the database should be healthy.
 pub fn host_working(node: &NodeName, step: Option<Step>, unwell: Option<&str>) -> Wait {
     let detail = match unwell.filter(|_| step >= Some(Step::Verifying)) {
         Some(unwell) => format!("{node} has restarted but is not healthy yet: {unwell}"),
@@ -99,7 +102,7 @@ pub fn host_working(node: &NodeName, step: Option<Step>, unwell: Option<&str>) -
     Wait::passing("host_working", node, detail)
 }
 
-/// The new release runs there, and something that its own file asks for does not hold.
+/// The node runs the new release, but a check from its host's configuration file fails.
 pub fn host_objects(node: &NodeName, what: &str) -> Wait {
     Wait::passing("host_working", node, format!("{node} is serving, but {what}"))
         .then(format!(
@@ -108,7 +111,7 @@ pub fn host_objects(node: &NodeName, what: &str) -> Wait {
         .help("to roll back instead", "aegis-updates rollback")
 }
 
-/// The member that is asked was put back from an older copy of itself.
+/// The queried member was restored from an older copy of its data.
 pub fn outdated(node: &NodeName) -> Wait {
     let detail = format!(
         "{node} was restored from an older copy and must rejoin the cluster. The state shown here is stale. Its database keeps running"
@@ -130,7 +133,7 @@ pub fn outdated(node: &NodeName) -> Wait {
     )
 }
 
-/// `left_ms`: until its time is over.
+/// `left_ms` is the time until the drain ends.
 pub fn drained(node: &NodeName, left_ms: u64) -> Wait {
     let detail = format!("{node} is drained, and its host is ready for maintenance");
     Wait::passing("drained", node, detail)
@@ -142,8 +145,8 @@ pub fn drained(node: &NodeName, left_ms: u64) -> Wait {
         )
 }
 
-/// The host has the node in hand, and nobody hears it. `next`: what the strategy does about it. `can_be_skipped`: the plan can
-/// then go on.
+/// The plan is waiting for an unreachable host. `next` is what its strategy will do, and
+/// `can_be_skipped` is whether skipping the node would let it continue.
 pub fn host_silent(node: &NodeName, next: &str, can_be_skipped: bool) -> Wait {
     let detail = format!("the plan is waiting for {node}, whose daemon is unreachable");
     let wait = Wait::passing("host_silent", node, detail).then(next);
@@ -156,7 +159,8 @@ pub fn host_silent(node: &NodeName, next: &str, can_be_skipped: bool) -> Wait {
     }
 }
 
-/// Gates are shut before `node`, which comes next. A person may have the plan pass them where that would let it go on.
+/// Returns a wait for each safety check that blocks `node`, the next to be updated. An override is
+/// suggested only if every blocking check can be overridden.
 pub fn gates<'a>(
     plan: PlanId,
     node: &'a NodeName,
@@ -169,7 +173,8 @@ pub fn gates<'a>(
         let mut wait = Wait::passing(&code, node, detail)
             .then("the plan continues as soon as this check passes");
         if shut.gate.is_asked_for() {
-            // For long, and as somebody wanted it: shown wherever the cluster is.
+            // The plan's author requested this wait and it can be long, so show it with the
+            // cluster's status.
             wait.kind = WaitKind::Offer;
         }
         let pass = || {
@@ -228,7 +233,8 @@ pub fn needs_operator(node: &NodeName, why: &str) -> Wait {
     Wait::passing("needs_operator", node, detail).then("the plan ends when no node is in progress")
 }
 
-/// `by`: who has approved it already. `missing`: whose yes nobody else's stands for.
+/// `by` lists those who have approved. `missing` lists the specific approvers who are still
+/// required.
 pub fn not_approved(plan: PlanId, needed: usize, by: &[String], missing: &[String]) -> Wait {
     let left = match needed.saturating_sub(by.len()) {
         _ if !missing.is_empty() => format!("approval from {}", missing.join(" and ")),
@@ -255,6 +261,7 @@ pub fn not_executed(plan: PlanId) -> Wait {
         .help("to cancel it", format!("aegis-updates plan cancel {plan}"))
 }
 
+/// A pending plan cannot start until another plan ends.
 pub fn behind(plan: PlanId, live: PlanId) -> Wait {
     let detail = format!("{plan} was created and can be started after {live} ends");
     let subject = Some(plan.to_string());
@@ -264,7 +271,7 @@ pub fn behind(plan: PlanId, live: PlanId) -> Wait {
         .help("afterwards", format!("aegis-updates plan execute {plan}"))
 }
 
-/// `serves`: what the leader's own look at the database found.
+/// `serves` is the result of the leader's own probe of the database.
 pub fn daemon_silent(node: &NodeName, serves: Option<bool>) -> Wait {
     let detail = match serves {
         Some(true) => format!("the daemon on {node} is unreachable; its database is still serving"),
@@ -306,7 +313,7 @@ pub fn drifted(node: &NodeName, what: &str) -> Wait {
     )
 }
 
-/// In the host's own words, which say what helps.
+/// `what` is the host's own message, which includes the remedy.
 pub fn host_trouble(node: &NodeName, what: &str) -> Wait {
     Wait::needs_person("host_trouble", node, format!("{node}: {what}"))
 }
@@ -317,7 +324,8 @@ pub fn out_of_balancer(node: &NodeName) -> Wait {
         .then("its daemon returns it to rotation automatically")
 }
 
-/// `versions`: which nodes run which. `on_purpose`: as their scopes do.
+/// `versions` describes which nodes run which version. `on_purpose` is set if they differ only by
+/// scope.
 pub fn mixed(versions: &str, on_purpose: bool) -> Wait {
     let (kind, detail) = match on_purpose {
         true => (
@@ -332,7 +340,7 @@ pub fn mixed(versions: &str, on_purpose: bool) -> Wait {
     Wait::new(kind, "mixed", None, detail)
 }
 
-/// `against`: what keeps it from being rolled by itself in that window.
+/// `blockers` are the reasons that the release will not be rolled automatically in `window`.
 pub fn released(version: &Version, window: Option<&Window>, against: &[Reason]) -> Wait {
     let detail = format!("release {version} is available");
     let wait = Wait::new(WaitKind::Offer, "released", None, detail);
@@ -348,7 +356,8 @@ pub fn released(version: &Version, window: Option<&Window>, against: &[Reason]) 
     wait.help("to roll it", format!("aegis-updates roll {version}"))
 }
 
-/// `nodes` run it all the same. `window`: in which it is taken back by itself.
+/// `nodes` still run a revoked release. `leaving` lists those that will be rolled back
+/// automatically, and when.
 pub fn revoked(
     quarantine: &Quarantine,
     nodes: &[&NodeName],
@@ -385,7 +394,7 @@ pub fn disputed(Dispute { version, builder }: &Dispute) -> Wait {
 
 pub const REPLACING_CA: &str = "replacing_ca";
 
-/// `behind`: members that have not done their part, or are not heard.
+/// `behind` lists the members that have not completed the phase or are unreachable.
 pub fn replacing_ca(phase: Phase, behind: &[&NodeName]) -> Wait {
     let (each, then) = match phase {
         Phase::Trust => ("trusts the new CA", "next, the members switch certificates"),
@@ -448,7 +457,7 @@ pub fn watched(nodes: &[&str]) -> Wait {
     )
 }
 
-/// What a plan is for, as in `the roll to 1.2.0`.
+/// Describes a plan, such as `the roll to 1.2.0`.
 pub fn purpose(plan: &Plan) -> String {
     match plan.kind {
         Kind::Update => format!("the roll to {}", to(plan)),
@@ -458,7 +467,8 @@ pub fn purpose(plan: &Plan) -> String {
     }
 }
 
-/// To what a node goes back that fails: a version, or only its settings.
+/// Describes what a failed node is rolled back to: a version or, in a restart, its previous
+/// settings.
 pub fn before(plan: &Plan) -> String {
     match plan.kind {
         Kind::Restart => "the previous settings".to_owned(),
@@ -466,7 +476,7 @@ pub fn before(plan: &Plan) -> String {
     }
 }
 
-/// The version to which a plan leads; several nodes may go back to several.
+/// Returns the plan's target version. A rollback plan can have several.
 pub fn to(plan: &Plan) -> String {
     if let Some(release) = &plan.release {
         return release.version.to_string();
@@ -476,12 +486,12 @@ pub fn to(plan: &Plan) -> String {
     versions.into_iter().collect::<Vec<_>>().join(" and ")
 }
 
-/// The versions from which the plan took its nodes, as far as they have said.
+/// Returns the versions that the nodes ran before the plan, or `?` if no host has reported one.
 pub fn from(plan: &Plan) -> String {
     let release = plan.release.as_ref().map(|release| release.sha256);
     let targets = plan.nodes.values();
     let targets = targets.filter_map(|node| node.rollback_target.as_ref());
-    // A node that had the release already came from nowhere.
+    // Ignore nodes that already ran the release.
     let targets = targets.filter(|target| Some(target.digest) != release);
     let versions: BTreeSet<&str> = targets.map(|target| target.version.as_str()).collect();
     match versions.is_empty() {

@@ -1,19 +1,20 @@
-//! The replacement of the cluster's certificate authority (CA): what the Raft log asks of every member, one phase
-//! after the other. Keys never travel through the log.
+//! The replicated state of a rotation of the cluster's certificate authority (CA). It tells every
+//! member which phase to carry out. Private keys never pass through the Raft log.
 
 use serde::{Deserialize, Serialize};
 
 use crate::base::digest::Digest;
 
-/// A CA that takes the place of the one in force.
+/// A CA rotation in progress.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Replacement {
-    /// Of the new CA, PEM.
+    /// The new CA's certificate.
     pub certificate_pem: String,
     pub step: Step,
 }
 
-/// What every member is to do now. A member that has done it says so with its samples.
+/// What every member must do now. Members report the last step that they completed with their
+/// health samples.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Step {
     /// SHA-256 of the new CA's certificate.
@@ -21,20 +22,21 @@ pub struct Step {
     pub phase: Phase,
 }
 
-/// Each begins when every member has done the one before, so that at any time each member trusts what any other shows.
+/// A phase of the rotation. Each starts only after every member has completed the previous one, so
+/// members always trust each other's certificates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Phase {
-    /// Trust the new CA beside the old one; voters get its key.
+    /// Trust both the old and the new CA. Voters receive the new CA's key.
     Trust,
-    /// Show a certificate of the new CA.
+    /// Present a certificate issued by the new CA.
     Show,
-    /// Trust the new CA alone.
+    /// Trust only the new CA.
     Drop,
 }
 
 impl Phase {
-    /// `None`: the replacement is over.
+    /// Returns the next phase, or `None` if the rotation is complete.
     pub const fn next(self) -> Option<Self> {
         match self {
             Self::Trust => Some(Self::Show),

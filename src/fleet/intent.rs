@@ -1,4 +1,9 @@
-//! What the log says a node should be doing. A generation only grows; an older one is refused by the host.
+//! Intents, grants and permits: how the cluster tells a host what to do with its node.
+//!
+//! An *intent* is a node's desired state. Each has a higher generation than the last, and hosts
+//! reject older generations. An intent that disrupts the node comes with a *grant*, the leader's
+//! decision to allow that. The host must also obtain a *permit* immediately before each disruptive
+//! step.
 
 use std::collections::BTreeSet;
 
@@ -11,24 +16,25 @@ use crate::plans::data_policy::DataPolicy;
 use crate::plans::deadlines::Deadlines;
 use crate::plans::spec::Binary;
 
+/// The desired state of one node, as recorded in the cluster state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Intent {
     pub generation: Generation,
     pub plan: PlanId,
     pub goal: Goal,
     pub deadlines: Deadlines,
-    /// Set on a grant; a stage or a revert disrupts nothing and needs none.
+    /// Set if the intent came from a grant. Staging and reverting disrupt nothing and need none.
     pub granted: Option<Granted>,
-    /// The plan's nodes wait for each other before they start.
+    /// The plan is a hard fork, so its nodes wait for each other before they start.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub hard_fork: bool,
-    /// The node runs the target already, and is to start it anew.
+    /// The node already runs the target and must restart it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub restart: bool,
-    /// Of the host's own file: programs that the plan asks for by name.
+    /// The names of the hooks to run, as defined in the host's configuration file.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub hooks: Vec<NodeName>,
-    /// The database's own backup, by its name, on which the target starts.
+    /// The name of the database backup to restore before the target starts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore: Option<String>,
     /// `None` turns the data checks off.
@@ -36,56 +42,63 @@ pub struct Intent {
     pub data: Option<DataPolicy>,
 }
 
+/// What an intent asks the host to do.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Goal {
-    /// Preflight, then the binary verified on this host. `url` is `None` when it must be among the backups.
+    /// Run the preflight checks, then fetch and verify the binary. If `url` is `None`, the target
+    /// must be one of the host's previous binaries.
     Stage {
         target: Binary,
         url: Option<String>,
         allow_drift: bool,
-        /// Whether this host could keep its data is found out with it.
+        /// Also check that the host can copy its data directory.
         #[serde(default)]
         back_up_data: bool,
     },
-    /// The target, from Draining to Soaking.
+    /// Install the target, running the steps from Draining to Soaking.
     Update {
         target: Binary,
         rollback_target: Binary,
-        /// The data are copied before the target starts, and go back with the rollback target.
+        /// Copy the data directory before the target starts, and restore the copy in a rollback.
         #[serde(default)]
         back_up_data: bool,
-        /// It ran here before the update that is taken back, and starts as it ran then.
+        /// The target ran here before the update that is being undone, and starts with the settings
+        /// that it had then.
         #[serde(default)]
         returns: bool,
-        /// Once the target is installed, the host starts nothing older by itself.
+        /// Once the target is installed, the host never automatically starts an older binary.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         irreversible: bool,
     },
-    /// Back to the rollback target. `marked`: taken because it was unhealthy, so the host looks again
-    /// before it drains and before it stops.
+    /// Restore the rollback target.
     Rollback {
         target: Binary,
+        /// The rollback was granted because the node was unhealthy. The host probes the database
+        /// again before it drains and before it stops it.
         marked: bool,
-        /// No person asked for it: the host refuses where older data would come back, and clients wrote since.
+        /// The rollback is automatic. The host rejects it if restoring older data would lose client
+        /// writes.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         keeps_writes: bool,
     },
-    /// Out of the balancer, and back when the plan's time is over.
+    /// Take the node out of rotation until the plan's drain period ends.
     Drain,
-    /// Install path equal to the running file, undrained; nothing else.
+    /// Abandon an update: make the installed file match the running binary, and return the node to
+    /// rotation.
     Revert,
 }
 
-/// The decision to let a node be disrupted.
+/// The Raft term and run time in which the leader allowed the node to be disrupted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Granted {
     pub term: u64,
     pub run_ms: u64,
-    /// True when the node served at the grant.
+    /// Whether the node was healthy at the time of the grant.
     pub was_healthy: bool,
 }
 
-/// What the leader knew of one node when it took another.
+/// One node's health sample, as recorded in a grant. Only the leader receives samples, so other
+/// members check the grant against these.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Evidence {
     pub node: crate::base::ids::NodeName,
@@ -93,23 +106,25 @@ pub struct Evidence {
     pub age_ms: u64,
 }
 
-/// The healthy nodes of a large cluster, in the place of a line of evidence for each: all that have no line of their own and
-/// are not `unheard`.
+/// A summary that replaces the `Evidence` of healthy nodes in a large cluster, to keep grants
+/// small. It covers every node that has no `Evidence` of its own and is not in `unheard`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OthersHealthy {
-    /// Of their names. Where nodes came or went between decision and entry it does not fit, and none of them counts.
+    /// A digest of the covered nodes' names. If nodes joined or left between the proposal and its
+    /// commit, it does not match and none of them counts as healthy.
     pub names: Digest,
-    /// Of the oldest of their samples.
+    /// The age of the oldest covered sample.
     pub age_ms: u64,
+    /// The nodes without a recent sample.
     pub unheard: Vec<NodeName>,
 }
 
 impl OthersHealthy {
-    /// Up to so many nodes each keeps its line, for whoever reads the journal.
+    /// Up to this many nodes are listed individually, which keeps the journal easy to read.
     const LISTED_MAX: usize = 9;
 
-    /// Takes the healthy nodes out of the evidence, but for the one that is `taken`. `all`: the cluster's. Both are in
-    /// the order of their names.
+    /// Removes the healthy nodes, except `granted`, from a long `evidence` list and returns their
+    /// summary. `all` is every node of the cluster. Both must be sorted by name.
     pub fn out_of<'a>(
         evidence: &mut Vec<Evidence>,
         taken: &NodeName,
@@ -133,7 +148,7 @@ impl OthersHealthy {
         })
     }
 
-    /// Whose lines were taken out.
+    /// Returns the nodes that the summary covers, or none if their digest does not match.
     pub fn named<'a>(
         &self,
         listed: &[Evidence],
@@ -158,6 +173,7 @@ fn digest<'a>(names: impl Iterator<Item = &'a NodeName>) -> Digest {
 }
 
 impl Goal {
+    /// Returns whether the goal takes the node out of rotation, and so needs a grant.
     pub const fn disrupts(&self) -> bool {
         matches!(
             self,
@@ -165,7 +181,8 @@ impl Goal {
         )
     }
 
-    /// The binary the database should run when this intent is fulfilled; `None` when it says nothing.
+    /// Returns the binary that the database should run once the goal is reached, if the goal
+    /// changes it.
     pub const fn wants(&self) -> Option<&Binary> {
         match self {
             Self::Update { target, .. } | Self::Rollback { target, .. } => Some(target),
@@ -184,21 +201,25 @@ impl Goal {
     }
 }
 
+/// The step that a permit allows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum PermitKind {
-    /// Before Draining.
+    /// Required before the node leaves rotation.
     Drain,
-    /// Before the rename; it covers rename, stop and start. The boundary.
+    /// Covers the rename of the binary, the stop and the start. This is the node's commit point:
+    /// undoing anything after it takes a rollback.
     Restart,
-    /// In a hard fork, between stop and start: nothing runs any more that must not meet it.
+    /// Required between the stop and the start in a hard fork. It confirms that no node still runs
+    /// the incompatible version.
     Start,
 }
 
-/// A host's committed word that it starts something disruptive.
+/// A short lease, committed to the Raft log, that allows a host to start a disruptive step.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Permit {
     pub generation: Generation,
     pub kind: PermitKind,
-    /// From the host's ledger; it acts on its newest attempt only.
+    /// A counter from the host's ledger (its durable progress record). The host acts only on its
+    /// newest attempt.
     pub attempt: u64,
 }

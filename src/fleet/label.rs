@@ -1,4 +1,4 @@
-//! What people say of a node, to choose nodes by: `role=replica`.
+//! Node labels, such as `role=replica`, which operators use to select nodes.
 
 use std::fmt;
 use std::str::FromStr;
@@ -6,7 +6,7 @@ use std::str::FromStr;
 use crate::base::ids::NodeName;
 use crate::base::text::{described_as_text, serde_as_text};
 
-/// Both are written as nodes are named.
+/// A key and a value, each with the same syntax as a node name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Label {
     pub key: NodeName,

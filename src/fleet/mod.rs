@@ -1,5 +1,11 @@
-//! Nodes: what the log says a node should do, what its host reported, and what consensus sees of it now.
-//! Nothing here decides.
+//! The data types that describe the cluster's nodes.
+//!
+//! A `node::Node` is a node's row in the replicated state. It holds the `intent::Intent`, which is
+//! what the node should be doing, and the outcome of each `observation::Observation` that its host
+//! reported. `view::ClusterView` is not replicated: it holds the current health samples and Raft
+//! status as one member sees them.
+//!
+//! This module makes no decisions. `decision` and `machine` do.
 
 pub mod ca_replacement;
 pub mod intent;

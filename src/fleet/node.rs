@@ -1,4 +1,7 @@
-//! A database node with the daemon beside it, as the log knows it, and its slot.
+//! A node's row in the replicated state. A node is one database and the daemon on its host.
+//!
+//! The row tracks the node's *intent* (desired state), the *permits* (leases for disruptive steps)
+//! that its host holds, and its *slot* (share of the disruption budget).
 
 use std::collections::BTreeMap;
 
@@ -14,69 +17,77 @@ use crate::base::ids::{Generation, MemberId, NodeName, PlanId};
 pub struct Node {
     pub name: NodeName,
     pub member: MemberId,
-    /// Where the database answers: `http://host:port`.
+    /// The database's address: `http://host:port`.
     pub address: String,
-    /// Where the daemon's API answers.
+    /// The address of the daemon's HTTP API.
     pub api: String,
-    /// Where the member listener answers: `host:port`.
+    /// The address of the daemon's Raft listener: `host:port`.
     pub peer: String,
     pub zone: Option<String>,
-    /// By their keys.
+    /// Label values by key.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<NodeName, NodeName>,
     /// SHA-256 of its member's public key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<Digest>,
-    /// Adopted, and not armed since: nothing is done to its database.
+    /// The node is observe-only: it was adopted but not armed, so its database is never touched.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub watched: bool,
-    /// The newest generation given; also after the intent was removed.
+    /// The generation of the newest intent. It is retained after the intent is removed.
     pub generation: Generation,
     pub intent: Option<Intent>,
-    /// Accepted permits since the host last answered its newest generation.
+    /// The permits accepted since the host last reported the result of its newest generation.
     pub open: Vec<Permit>,
-    /// The answer to `generation`, and whether it acted past its restart permit.
+    /// The host's result for `generation`, once it is reported.
     pub answered: Option<Answered>,
-    /// The newest report's number.
+    /// The sequence number of the host's newest report.
     pub sequence: u64,
+    /// The database as the host last reported it.
     pub database: Database,
     pub slot: Option<Slot>,
+    /// Describes a change made outside aegis-updates that no operator has accepted.
     pub drifted: Option<String>,
-    /// What somebody else installed, and an operator accepted: it may be started.
+    /// The digest of an externally installed binary that an operator accepted, and that may
+    /// therefore be started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub accepted: Option<Digest>,
-    /// Of a hard fork that its host has not answered yet.
+    /// The node's position in a hard fork whose result the host has not reported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cutover: Option<Cutover>,
 }
 
-/// Where a database stands between its stop and its start.
+/// The state of a database between its stop and its start in a hard fork.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Cutover {
     Stopped,
-    /// It may run this binary by now.
+    /// The host has a start permit, so the database may already be running this binary.
     MayStart(Digest),
 }
 
-/// The right to be down.
+/// One unit of the disruption budget, `max_unavailable`. A plan may take a node down only while the
+/// node holds a slot.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Slot {
     pub plan: PlanId,
-    /// The node served when this slot was taken.
+    /// Whether the node was healthy when it got the slot.
     pub was_healthy: bool,
-    /// What the database ran when the slot was taken: still that, and it was never touched.
+    /// The binary that the database was running when it got the slot. If it still runs that binary,
+    /// it counts as untouched.
     pub ran: Option<Digest>,
     pub since_run_ms: u64,
 }
 
+/// A host's result for one generation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Answered {
     pub answer: Answer,
+    /// Whether the host acted on its restart permit.
     pub acted: bool,
 }
 
 impl Node {
-    /// The zone of its configuration is one, unless somebody labelled it with another.
+    /// Returns the node's labels. The configured zone is included as `zone`, unless that label was
+    /// set explicitly.
     pub fn labels(&self) -> Vec<Label> {
         let mut labels = self.labels.clone();
         let zone = self.zone.as_ref().and_then(|zone| zone.parse().ok());
@@ -87,21 +98,22 @@ impl Node {
         labels.into_iter().map(label).collect()
     }
 
-    /// The permit of the newest generation, if it was accepted and is not answered.
+    /// Returns the open permit of this kind for the newest generation, if there is one.
     pub fn permitted(&self, kind: PermitKind) -> Option<&Permit> {
         self.open
             .iter()
             .rfind(|permit| permit.kind == kind && permit.generation == self.generation)
     }
 
-    /// What its database may be running, as far as the log can tell. One that crashed is started again a moment later, by
-    /// whoever keeps it.
+    /// Returns the binary that the database may be running. If no process was reported, this is the
+    /// installed binary, because the process manager restarts a crashed database within moments.
     pub fn may_run(&self) -> Option<Digest> {
         let installed = self.database.installed.filter(|_| self.cutover.is_none());
         self.runs().or(installed)
     }
 
-    /// What its database runs, as its host said last.
+    /// Returns the binary that the database runs, according to its host's last report or its
+    /// hard-fork state.
     pub const fn runs(&self) -> Option<Digest> {
         match self.cutover {
             Some(Cutover::Stopped) => None,
@@ -110,14 +122,15 @@ impl Node {
         }
     }
 
-    /// Past the boundary: a restart permit, of whatever generation, has no answer yet.
+    /// Returns whether a restart permit of any generation is open. If so, the binary may have been
+    /// swapped and the node can no longer be reverted.
     pub fn past_boundary(&self) -> bool {
         self.open
             .iter()
             .any(|permit| permit.kind == PermitKind::Restart)
     }
 
-    /// The newest generation is a grant, a stage or a revert that the host has not answered.
+    /// Returns whether the node has an intent whose result the host has not reported.
     pub const fn is_unanswered(&self) -> bool {
         self.intent.is_some() && self.answered.is_none()
     }

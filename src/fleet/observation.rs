@@ -1,4 +1,7 @@
-//! What a host reports about a generation. Durable, numbered by the host's ledger, harmless when repeated.
+//! The reports that a host commits to the Raft log about its node.
+//!
+//! Each report refers to a *generation*, which identifies one intent (desired state) of the node.
+//! Reports are numbered in the host's durable ledger, so sending one twice is harmless.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,11 +12,13 @@ use crate::plans::progress::Step;
 use crate::plans::spec::Binary;
 use crate::plans::version;
 
+/// One report from a host, with the state of its database.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Observation {
     pub node: NodeName,
     pub generation: Generation,
-    /// Grows with every report of this host; a lower or equal one is a repetition.
+    /// Increases with every report from this host. A report with the same or a lower number is a
+    /// duplicate.
     pub sequence: u64,
     pub database: Database,
     pub report: Report,
@@ -32,7 +37,7 @@ pub struct Database {
 }
 
 impl Database {
-    /// Healthy, this file, and by its own word this version.
+    /// Returns whether the database is healthy, runs `wanted` and reports its version.
     pub fn serves(&self, wanted: &Binary) -> bool {
         let version = self.version.as_deref();
         let version = version.is_some_and(|said| version::same(said, &wanted.version));
@@ -42,33 +47,28 @@ impl Database {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Report {
-    /// Preflight done: what this node goes back to.
-    Preflight {
-        rollback_target: Binary,
-    },
+    /// The preflight checks passed. `rollback_target` is the binary that a rollback would restore.
+    Preflight { rollback_target: Binary },
+    /// The host started a step.
     Entered(Step),
-    /// In a hard fork: the database is down, and stays so until its host has leave to start it.
+    /// In a hard fork, the database has stopped and stays down until the host gets a start permit.
     Stopped,
     /// Findings of the data checks. `pause` is set if replicated writes were dropped.
-    Data {
-        notes: Vec<String>,
-        pause: bool,
-    },
-    /// The newest generation's work has ended, this way. Nothing older is running on the host.
-    /// `acted`: this generation acted past its restart permit.
-    Answered {
-        answer: Answer,
-        acted: bool,
-    },
-    /// Noticed outside any generation: somebody else changed the database, or this isolated host acted.
+    Data { notes: Vec<String>, pause: bool },
+    /// The newest generation ended with this result, and no older one is running on the host.
+    /// `acted` is set if the generation acted on its restart permit.
+    Answered { answer: Answer, acted: bool },
+    /// An event outside any generation, such as an external change or an action taken while
+    /// isolated.
     Noticed(Notice),
 }
 
+/// The result of one generation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Answer {
-    /// The binary lies verified on the host.
+    /// The binary is stored on the host and verified.
     Staged,
-    /// Already on the target digest, healthy: no restart was needed.
+    /// The database was already healthy on the target binary, so no restart was needed.
     AlreadyThere,
     Updated {
         rejoin: Rejoin,
@@ -76,14 +76,16 @@ pub enum Answer {
     RolledBack {
         rejoin: Rejoin,
     },
-    /// The node was put back: a permit was not granted or not used in time.
+    /// The host reverted the node on its own, because it could not get or use a permit in time.
     Returned {
         reason: String,
     },
-    /// Marked unhealthy, found healthy: nothing was done, an ordinary slot is needed.
+    /// The rollback was granted for an unhealthy node, but the host found it healthy and did
+    /// nothing. The node now needs a regular slot in the disruption budget.
     Recovered,
-    /// It is back after a drain.
+    /// The node is back in rotation after a drain.
     Undrained,
+    /// The host reverted the node at the leader's request.
     Reverted,
     Failed {
         step: Step,
@@ -92,23 +94,25 @@ pub enum Answer {
     },
 }
 
-/// What proved that the node serves again.
+/// How the host confirmed that the node is serving again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Rejoin {
+    /// Confirmed through the node's peers.
     Peers,
-    /// The weaker one: its own health, when there is no other healthy node, or in a rollback.
+    /// Confirmed only by the node's own health check. This weaker check is used in a rollback, or
+    /// if no other node is healthy.
     #[serde(rename = "self")]
     Own,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Notice {
-    /// The running process or the installed file is not what the ledger left there.
+    /// The running process or the installed file differs from what the host's ledger records.
     ExternalChange { detail: String },
-    /// This host did this by itself: without quorum, or where no plan was concerned.
+    /// The host acted on its own, either without a quorum or outside any plan.
     ActedIsolated { detail: String },
-    /// Nothing special: the database's state changed (health, digest, version).
+    /// The database's health, digest or version changed.
     Changed,
 }
 

@@ -1,4 +1,6 @@
-//! What consensus and the health samples say now. Never replicated, never trusted when old.
+//! One member's current view of Raft and of each host's health.
+//!
+//! The view is held in memory and never replicated. Old samples count as unknown.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,20 +15,20 @@ use crate::base::limits::HEALTH_AGE_MAX;
 use crate::fleet::ca_replacement;
 use crate::plans::progress::Step;
 
-/// What each agent sends the leader every second.
+/// The health sample that each host sends to the leader every second.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sample {
     pub healthy: bool,
     pub version: Option<String>,
-    /// Of the running executable; `None` when no process runs.
+    /// The digest of the running binary. `None` if no process is running.
     pub digest: Option<Digest>,
-    /// The daemon lets the database take traffic.
+    /// Whether the daemon reports the database as ready for traffic.
     pub ready: bool,
     pub drained: bool,
-    /// The adapter's own word on whether the database may be stopped now.
+    /// The database adapter's verdict on whether the database can be stopped now.
     pub safe_to_stop: Result<(), String>,
     pub disk_free_bytes: u64,
-    /// Fine progress, for people.
+    /// The generation that the host is working on. With `step`, it shows detailed progress.
     pub generation: Generation,
     pub step: Option<Step>,
     #[serde(default)]
@@ -50,63 +52,68 @@ pub struct Remarks {
     pub updater: Option<String>,
 }
 
+/// How recently the leader received a sample from a host.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum Heard {
-    /// Not heard since this leader began to listen: unsafe, but no failure.
+    /// This leader has received no sample yet. That blocks grants, but is not a failure.
     #[default]
     Unknown,
-    /// Heard before, not within `HEALTH_AGE_MAX`.
-    Silent {
-        age: Millis,
-    },
-    Lately {
-        age: Millis,
-        sample: Arc<Sample>,
-    },
+    /// The last sample is older than `HEALTH_AGE_MAX`.
+    Silent { age: Millis },
+    /// The host sent a sample recently.
+    Lately { age: Millis, sample: Arc<Sample> },
 }
 
+/// What the leader knows about one host.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Host {
     pub heard: Heard,
-    /// Time without a sample in this term (since this leader began to listen, or since the last one).
+    /// The time since the last sample or, if there was none in this term, since this leader started
+    /// listening.
     pub silent_for: Millis,
-    /// How long every sample has said unhealthy, without a healthy one between.
+    /// How long the samples have continuously reported an unhealthy database.
     pub unhealthy_for: Option<Millis>,
-    /// The leader's own look at the database, made only when its host is silent: `Some(true)` = it serves.
+    /// The result of the leader's own probe of the database, which runs only while the host is
+    /// unreachable. `Some(true)` means that it is serving.
     pub probed: Option<bool>,
-    /// How long ago such a look last found that it serves, while its host was silent.
+    /// The time since such a probe last found the database serving.
     pub served_ago: Option<Millis>,
-    /// How far it has followed a replacement of the cluster's CA, by its newest sample.
+    /// The CA rotation step that the host has completed, according to its newest sample.
     pub replaced: Option<ca_replacement::Step>,
-    /// The newest entry that its member had applied by then; an older daemon does not say.
+    /// The log index that the host's member had applied at that sample. Older daemons do not report
+    /// it.
     pub applied: Option<u64>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Voter {
-    /// Its log is close to the leader's and it answered lately.
+    /// The voter responded recently, and its log is close to the leader's.
     pub caught_up: bool,
 }
 
+/// The non-replicated input to the leader's decisions.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ClusterView {
     pub me: Option<MemberId>,
-    /// This member leads `term`, and the state includes that term's opening entry.
+    /// This member is the leader of `term`, and has applied that term's opening entry.
     pub leads: bool,
     pub term: u64,
+    /// The time since a majority of the voters last acknowledged this leader.
     pub quorum_ack_age: Option<Millis>,
     pub membership_changing: bool,
-    /// The configured voters, with what replication says of them.
+    /// The configured voters and their replication status.
     pub voters: BTreeMap<MemberId, Voter>,
     pub hosts: BTreeMap<NodeName, Host>,
 }
 
 impl Host {
-    /// `Some(healthy)` on evidence young enough to act on; `None` is unknown, and unknown is unsafe.
+    /// Returns the database's health according to a recent sample. `None` means unknown, which
+    /// callers must treat as unsafe.
     pub fn fresh_health(&self) -> Option<bool> {
         self.fresh().map(|sample| sample.healthy)
     }
 
+    /// Returns the last sample if it is recent enough to act on.
     pub fn fresh(&self) -> Option<&Sample> {
         match &self.heard {
             Heard::Lately { age, sample } if *age <= HEALTH_AGE_MAX => Some(sample),
@@ -114,6 +121,7 @@ impl Host {
         }
     }
 
+    /// Returns the age of the last sample.
     pub const fn age(&self) -> Option<Millis> {
         match &self.heard {
             Heard::Lately { age, .. } | Heard::Silent { age } => Some(*age),

@@ -1,5 +1,9 @@
-//! What can be recorded: one row a fact, with its fields, the plan and node that it is about, and how people are told. A
-//! fact without one of them does not compile. It says what happened, never what should.
+//! Every fact (audit event) that the journal can record. A fact states what happened, never what
+//! should happen.
+//!
+//! The `facts!` macro requires each fact to declare its fields, the plan and node that it concerns
+//! (`about`), and its message for operators. Facts are hash-chained in their serialized form, so
+//! their stored names must not change.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,10 +30,10 @@ use crate::releases::repository::Versions;
 use crate::scopes::RollbackPreference;
 use crate::snapshots::Signed;
 
-/// How an operator freed a slot; otherwise the host's answer did.
+/// The value of `SlotFreed::how` if an operator freed the slot, rather than the host's result.
 pub const RELEASED: &str = "released by an operator";
 
-/// What a fact is about, as its row names it.
+/// Converts the `about` clause of a fact into its plan and node.
 trait Subject<'a> {
     fn named(self) -> (Option<PlanId>, Option<&'a NodeName>);
 }
@@ -73,14 +77,16 @@ macro_rules! facts {
         }
 
         impl Fact {
-            /// The plan and the node that it is about.
+            /// Returns the plan and the node that the fact concerns.
             #[allow(unused_variables, reason = "most fields name neither")]
             pub fn about(&self) -> (Option<PlanId>, Option<&NodeName>) {
                 match self { $(Self::$name { $($field),* } => $subject.named(),)* }
             }
 
-            /// What happened, in a few plain words. `None`: another fact of the same moment says it, so that each moment is
-            /// told once; nor are steps told that take a moment, since `status` shows what takes longer.
+            /// Returns a short description for operators.
+            ///
+            /// Returns `None` if another fact describes the same event, and for steps that take
+            /// only a moment. `status` shows a step that takes longer.
             #[allow(unused_variables, reason = "people are told what matters to them")]
             pub fn sentence(&self) -> Option<String> {
                 match self { $(Self::$name { $($field),* } => $told,)* }
@@ -94,14 +100,14 @@ facts! {
         about () => say!("{node} formed cluster {cluster}");
     NodeJoined { node: NodeName, member: MemberId }
         about node => say!("{node} joined the cluster");
-    /// After a majority was lost for good.
+    /// The cluster was rebuilt from one member after it permanently lost a majority.
     ClusterRecovered { node: NodeName, incarnation: u64 }
         about node => say!("the cluster was recovered from {node} after a majority was permanently lost");
     NodeRemoved { node: NodeName }
         about node => say!("{node} was removed from the cluster");
     NodeArmed { node: NodeName }
         about node => say!("{node} was armed: plans can now update it");
-    /// `labels`: all that it has now.
+    /// `labels` is the node's complete new set.
     NodeLabelled { node: NodeName, labels: Vec<String> }
         about node => match labels.is_empty() {
             true => say!("all labels were removed from {node}"),
@@ -122,12 +128,12 @@ facts! {
         #[serde(default)] approvals: usize,
         #[serde(default)] snapshot_every: u64
     } about () => say!("cluster settings were changed");
-    /// `root`: as it was pinned.
+    /// `root` is the digest of the pinned root.
     RepositoryTrusted { url: String, product: String, root: Digest }
         about () => say!("repository {url} is now trusted; releases must be signed by it");
     MetadataKept { versions: Versions }
         about () => None;
-    /// The trusted repository offers it for the first time.
+    /// The trusted repository offered this release for the first time.
     ReleaseDeclared { version: String, sha256: Digest }
         about () => say!("release {version} is available");
     ReleaseUploaded { version: String, sha256: Digest }
@@ -156,10 +162,11 @@ facts! {
         about () => say!("scope {scope} was removed");
     VersionRaised { from: version::Cluster, to: version::Cluster }
         about () => say!("the cluster version was permanently raised to {to}");
-    /// `phase`: what every member does now. `None`: all have done it, and the CA before counts nowhere.
+    /// A CA rotation entered `phase`. `None` means that it is complete and no member trusts the old
+    /// CA.
     AuthorityReplaced { authority: Digest, phase: Option<Phase> }
         about () => say!("{}", followed(*phase));
-    /// `node`: the leader's; `None` before the cluster is formed.
+    /// `node` is the leader's node, or `None` before the cluster is formed.
     TermOpened { leader: MemberId, node: Option<NodeName>, idle_ms: Option<u64> }
         about () => match node {
             Some(node) => say!("{node} became the leader"),
@@ -177,14 +184,16 @@ facts! {
         Some(kind) => say!("plan {plan} created {}", created(*kind, version.as_deref())),
         None => say!("plan {plan} created"),
     };
-    /// With all that is needed to check it later. `statement`: what was signed.
+    /// Includes the signed `statement`, the key and the signature, so that the approval can be
+    /// verified later.
     PlanApproved { plan: PlanId, by: String, statement: String, key: Base64, signature: Base64 }
         about plan => say!("{by} approved plan {plan}");
     PlanStatus { plan: PlanId, from: String, to: String, detail: Option<String> }
         about plan => say!("plan {plan} {}{}", became(from, to), because(detail));
     PlanCancelling { plan: PlanId }
         about plan => say!("plan {plan} is being cancelled");
-    /// `changes`: as in `verify 2m → 10m`. `other_file`: whoever did that is the plan's maker from now on.
+    /// `changes` has entries such as `verify 2m → 10m`. `other_file` is set if the binary changed,
+    /// which makes the editor the plan's author.
     PlanEdited {
         plan: PlanId,
         changes: Vec<String>,
@@ -238,7 +247,7 @@ facts! {
         class: Option<Class>,
         detail: Option<String>
     } about (plan, node) => turned(node, to, detail);
-    /// `class`: what that means for the plan.
+    /// The node's host became unreachable. `class` is the consequence for the plan.
     CutOff { plan: PlanId, node: NodeName, class: Class }
         about (plan, node) => say!("{node} is unreachable");
     HeardAgain { plan: PlanId, node: NodeName, after_ms: u64 }
@@ -249,19 +258,20 @@ facts! {
         about node => say!("{node} acted while isolated from the cluster: {detail}");
     DriftCleared { node: NodeName }
         about node => say!("the external change to {node} was accepted");
-    /// Somebody said anew when its drain ends; 0: now.
+    /// An operator changed the drain to end in `after_ms`, where 0 means now.
     Undrained { plan: PlanId, node: NodeName, #[serde(default)] after_ms: u64 }
         about (plan, node) => Some(returns(node, *after_ms));
 
-    /// `keys`: none where it is about all of them.
+    /// An empty `keys` means all keys.
     CacheInvalidated { keys: Vec<String>, epoch: u64 }
         about () => Some(invalidated(keys, *epoch));
     SnapshotProposed { snapshot: SnapshotId, epoch: u64, digest: Option<Digest>, #[serde(default)] proposer: String }
         about () => None;
-    /// `backup`: as the database calls it.
+    /// `backup` is the name that the database gave the backup.
     DatabaseBackedUp { snapshot: SnapshotId, node: NodeName, backup: String }
         about node => say!("state snapshot {snapshot}: {node} created database backup {backup}");
-    /// `digest`: of the records. `signatures`: of a majority of the voters, over `snapshots::statement` of these fields.
+    /// `digest` covers the operator-managed state. `signatures` are from a majority of the voters,
+    /// over the `snapshots::statement` of these fields.
     SnapshotCompleted {
         snapshot: SnapshotId,
         epoch: u64,
@@ -270,7 +280,7 @@ facts! {
         #[serde(default)] cluster: String,
         #[serde(default)] signatures: BTreeMap<NodeName, Signed>
     } about () => say!("state snapshot {snapshot} completed: the cluster state matches on {}", names(members));
-    /// Of a member that holds others, or that answered after it was complete.
+    /// Recorded for a member whose state differs, or that responded after the snapshot completed.
     SnapshotCompared { snapshot: SnapshotId, node: NodeName, same: bool }
         about node => match same {
             true => say!("state snapshot {snapshot}: the cluster state on {node} also matches"),
@@ -280,18 +290,19 @@ facts! {
         about () => say!("state snapshot {snapshot} was aborted: {why}");
     AdminReplacementScheduled { old: String, new: String, epoch: u64 }
         about () => say!("administrator {old} will be replaced by {new} at identity epoch {epoch}");
-    /// `epoch`: from which on the old one's token opens nothing.
+    /// The old administrator's token is invalid from identity epoch `epoch` on.
     AdminReplaced { old: String, new: String, epoch: u64 }
         about () => say!("administrator {old} was replaced by {new}");
     EpochAdvanced { epoch: u64 }
         about () => say!("identity epoch {epoch} started");
-    /// A new cluster has taken over what was decided in another.
+    /// A new cluster was restored from another cluster's state backup.
     RecordsRestored { cluster: String, epoch: u64 }
         about () => say!("cluster state was restored from cluster {cluster} at snapshot epoch {epoch}");
-    /// `chain`: of the last record that is gone, so that the next one can still be checked.
+    /// `chain` is the hash of the last removed record, so that the next record can still be
+    /// verified.
     JournalPruned { through: u64, chain: Digest }
         about () => say!("the journal was pruned through entry {through} after an export");
-    /// `key`: of its holder, who signs approvals with the other half.
+    /// `key` is the public key with which the holder's approvals are verified.
     TokenCreated {
         id: String,
         grants: String,
@@ -301,10 +312,10 @@ facts! {
         about () => say!("token {id} rotated");
     TokenRevoked { id: String }
         about () => say!("token {id} revoked");
-    /// Who revoked it was replaced.
+    /// The revocation was undone because the administrator who made it was replaced.
     TokenRestored { id: String }
         about () => say!("token {id} reinstated");
-    /// The machine met a state that must not be. Plans are paused.
+    /// The state machine reached a state that should be impossible, and paused the active plans.
     Alarm { detail: String }
         about () => say!("ALARM: {detail}");
 }

@@ -1,4 +1,4 @@
-//! The seven families of maintenance facts, by which programs outside choose what they follow.
+//! The categories by which API clients filter journal facts (audit events).
 
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
@@ -27,7 +27,7 @@ pub enum Family {
 }
 
 impl Family {
-    /// `None`: it is about members, tokens or the journal itself.
+    /// Returns the category of `fact`. Facts about members, tokens or the journal itself have none.
     pub fn of(fact: &Fact) -> Option<Self> {
         Some(match fact {
             Fact::SnapshotProposed { .. }

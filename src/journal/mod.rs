@@ -1,5 +1,8 @@
-//! The journal, the cluster's audit log: what each applied Raft entry changed, as facts in a hash chain, each with
-//! the words that tell it to people.
+//! The journal, which is the cluster's audit log.
+//!
+//! Applying a Raft entry produces a `fact` for each change. Each fact is stored in a `record`, and
+//! the records form a hash chain, so that tampering can be detected. `family` groups facts for
+//! filtering, and `messages` helps to describe them to operators.
 
 pub mod fact;
 pub mod family;

@@ -1,4 +1,5 @@
-//! A fact with its place, times, actor and reason, chained to the one before it.
+//! Journal records. A record is one fact (audit event) with its log position, timestamps, actor and
+//! reason, linked to the previous record by a hash.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -7,20 +8,22 @@ use super::fact::Fact;
 use crate::base::digest::Digest;
 use crate::base::packed::USUAL_BYTES;
 
-/// `F` is another form of the fact where this program may be older than it.
+/// One record of the journal. Readers that may meet facts from a newer build use a raw type for
+/// `F`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record<F = Fact> {
-    /// Log index of the entry, and the fact's number within it.
+    /// The log index of the entry that produced the fact. `ordinal` is the fact's position within
+    /// that entry.
     pub index: u64,
     pub ordinal: u32,
     pub term: u64,
     pub run_ms: u64,
     pub wall_ms: u64,
-    /// A kind and a name, as in `token alice`, `person anna@db1`, `host db1` and `member db1`.
+    /// A kind and a name, such as `token alice`, `person anna@db1`, `host db1` or `member db1`.
     pub actor: String,
     pub reason: Option<String>,
     pub fact: F,
-    /// SHA-256 over the previous record's chain hash and this record without it.
+    /// The SHA-256 of the previous record's chain hash and this record's other fields.
     pub chain: Digest,
     /// The fact as it is stored, if the record was read from the store.
     ///
@@ -49,7 +52,7 @@ impl Record<Value> {
 }
 
 impl Record {
-    /// The row key in the journal column: big-endian, so that key order is journal order.
+    /// Returns the record's storage key. It is big-endian, so that keys sort in journal order.
     pub fn key(index: u64, ordinal: u32) -> Vec<u8> {
         [&index.to_be_bytes()[..], &ordinal.to_be_bytes()].concat()
     }
@@ -62,7 +65,7 @@ impl<F: Serialize> Record<F> {
         stored.unwrap_or_else(|| serde_json::json!(self.fact))
     }
 
-    /// The chain hash this record must carry after `previous`.
+    /// Computes the chain hash that this record must have if it follows `previous`.
     pub fn link(&self, previous: &Digest) -> Digest {
         let Self {
             index,
@@ -76,7 +79,8 @@ impl<F: Serialize> Record<F> {
             chain: _,
             stored_fact: _,
         } = self;
-        // As a value, whose fields are sorted: a program that does not know this kind of fact gets the same bytes.
+        // The fact is hashed as a JSON value with sorted fields, so a build that does not know this
+        // kind of fact computes the same bytes.
         let body = (
             index,
             ordinal,
@@ -89,13 +93,13 @@ impl<F: Serialize> Record<F> {
         );
         let mut bytes = Vec::with_capacity(USUAL_BYTES);
         bytes.extend_from_slice(previous.as_bytes());
-        // Numbers, texts and values cannot fail.
+        // Serializing numbers, strings and JSON values cannot fail.
         let _ = serde_json::to_writer(&mut bytes, &body);
         Digest::of(&bytes)
     }
 }
 
-/// Who acted, as a list shows it: a token by its id alone, and whatever no person did as the cluster's own.
+/// Shortens an actor for display: a token or person to its name, and a member to "the cluster".
 pub fn who(actor: &str) -> &str {
     match actor.split_once(' ') {
         Some(("token" | "person", id)) => id,
@@ -104,7 +108,7 @@ pub fn who(actor: &str) -> &str {
     }
 }
 
-/// Whether that person acted, or somebody with that token or on that host.
+/// Returns whether `name` is the token, person or host in `actor`.
 pub fn is_by(actor: &str, name: &str) -> bool {
     match actor.split_once(' ') {
         Some(("token" | "host", known)) => known == name,
@@ -118,7 +122,7 @@ pub fn is_by(actor: &str, name: &str) -> bool {
     }
 }
 
-/// The first record that does not follow from the one before it.
+/// Returns the index and ordinal of the first record whose chain hash is wrong.
 #[cfg(any(test, feature = "testing"))]
 pub fn first_break(start: Digest, records: &[Record]) -> Option<(u64, u32)> {
     let mut previous = start;

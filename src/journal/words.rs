@@ -1,4 +1,5 @@
-//! How the journal says to people what machines call otherwise.
+//! Helpers that build the operator-facing messages of journal facts (audit events) in
+//! `journal::fact`.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +13,7 @@ use crate::plans::spec::Kind;
 use crate::plans::window::Window;
 use crate::scopes::RollbackPreference;
 
-/// How far a replacement of the cluster's CA is.
+/// Describes the phase of a CA rotation. `None` means that it is complete.
 pub const fn followed(phase: Option<Phase>) -> &'static str {
     match phase {
         Some(Phase::Trust) => "CA rotation started",
@@ -22,7 +23,7 @@ pub const fn followed(phase: Option<Phase>) -> &'static str {
     }
 }
 
-/// A plan's new status, as people say it.
+/// Returns the verb phrase for a change of a plan's status.
 pub fn became<'a>(from: &str, to: &'a str) -> &'a str {
     match (from, to) {
         ("Pending", "InProgress") => "started",
@@ -37,6 +38,7 @@ pub fn became<'a>(from: &str, to: &'a str) -> &'a str {
     }
 }
 
+/// Formats an optional detail as a suffix that starts with a colon.
 pub fn because(detail: &Option<String>) -> String {
     let detail = detail.as_ref().map(|detail| format!(": {detail}"));
     detail.unwrap_or_default()
@@ -58,7 +60,7 @@ pub fn of_scope(
     format!("scope {scope}: {}{by}{back}", nodes.join(", "))
 }
 
-/// When which releases are rolled with nobody typing it.
+/// Describes when releases are rolled automatically, and for which cohorts.
 pub fn scheduled(window: Option<&Window>, cohorts: &BTreeSet<String>) -> String {
     let Some(window) = window else {
         return "releases are rolled only when an operator starts a roll".to_owned();
@@ -78,7 +80,7 @@ pub fn returns(node: &NodeName, after_ms: u64) -> String {
     }
 }
 
-/// What a plan is there for.
+/// Describes the purpose of a new plan.
 pub fn created(kind: Kind, version: Option<&str>) -> String {
     match kind {
         Kind::Update => format!("to roll {}", version.unwrap_or("a release")),
@@ -88,7 +90,7 @@ pub fn created(kind: Kind, version: Option<&str>) -> String {
     }
 }
 
-/// Steps that take a moment are not told.
+/// Describes the step that a node entered. Returns `None` for steps that take only a moment.
 pub fn entered(node: &NodeName, step: Step) -> Option<String> {
     match step {
         Step::Flushing | Step::BackingUp | Step::Swapping => None,
@@ -96,7 +98,8 @@ pub fn entered(node: &NodeName, step: Step) -> Option<String> {
     }
 }
 
-/// A host's answer says what runs there; the node's status in the plan says whatever went wrong.
+/// Describes a host's result. Failures return `None`, because the node's status change reports
+/// them.
 pub fn answered(
     node: &NodeName,
     answer: &str,
@@ -112,7 +115,8 @@ pub fn answered(
     }
 }
 
-/// A node's new status in its plan, where no answer of its host tells the same.
+/// Describes a node's new status in its plan. Returns `None` if a host's result already reports the
+/// change.
 pub fn turned(node: &NodeName, to: &str, detail: &Option<String>) -> Option<String> {
     let became = match to {
         "Failed" => "failed",

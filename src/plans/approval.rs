@@ -1,5 +1,7 @@
-//! Somebody else's yes to a plan. It is signed on the machine of whoever gives it, so nobody who breaks into the cluster
-//! can say it for them.
+//! Approvals of a plan by operators other than its author.
+//!
+//! Approvers sign on their own machines, so an attacker who compromises the cluster cannot forge an
+//! approval.
 
 use serde::{Deserialize, Serialize};
 
@@ -20,7 +22,8 @@ pub struct Approval {
     pub wall_ms: u64,
 }
 
-/// What is signed: this plan for this release, as it is now, in this cluster.
+/// Returns the text that an approver signs. It binds the approval to the cluster, the plan's
+/// revision, the release and the data policy.
 pub fn statement(
     cluster: &str,
     plan: PlanId,
@@ -31,7 +34,7 @@ pub fn statement(
     let Release {
         version, sha256, ..
     } = release;
-    // What else is unpacked with the program.
+    // The archive's digest covers the other files that are unpacked with the binary.
     let archive = archive_at(&release.url).map(|archive| format!("archive {archive}\n"));
     let data = data.map(DataPolicy::lines).unwrap_or_default();
     let data: String = data.into_iter().map(|line| line + "\n").collect();

@@ -1,4 +1,5 @@
-//! How many nodes may be down at once, as people say it. A plan holds the number that it comes to.
+//! The forms in which an operator can give `max_unavailable`. A plan stores the resulting node
+//! count.
 
 use std::fmt;
 use std::str::FromStr;
@@ -32,6 +33,7 @@ described_as_text!(
 );
 
 impl AtOnce {
+    /// Returns the node count for a cluster of `nodes` nodes.
     pub fn of(self, nodes: usize) -> u32 {
         let count = match self {
             Self::Nodes(count) => return count,
@@ -89,7 +91,7 @@ mod tests {
         assert_eq!(
             [of("0", 3), of("7", 3)],
             [Ok(0), Ok(7)],
-            "a plan refuses them"
+            "absolute counts are validated when the plan is created"
         );
         let auto = [1, 2, 3, 5, 7, 9].map(|nodes| of("auto", nodes));
         assert_eq!(auto, [1, 1, 1, 1, 2, 3].map(Ok));

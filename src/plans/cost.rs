@@ -1,4 +1,4 @@
-//! What a plan costs its cluster: nodes out of the balancer, and for how long.
+//! Tracks a plan's effect on availability: how many nodes were out of rotation, and for how long.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -18,7 +18,8 @@ pub struct Cost {
 }
 
 impl Plan {
-    /// A node entered another status: it may have left the balancer with it, or come back.
+    /// Updates the cost after a node's status changed, which may have taken it out of rotation or
+    /// returned it.
     pub fn count_away(&mut self, name: &NodeName, run_ms: u64) {
         let Some(node) = self.nodes.get_mut(name) else {
             return;
@@ -37,7 +38,8 @@ impl Plan {
         }
     }
 
-    /// A node serves again, as its status says or, once that was skipped or has failed, as its host does.
+    /// Records that a node is back in rotation. This follows from its status or, for a skipped or
+    /// failed node, from its host's report.
     pub fn is_back(&mut self, name: &NodeName, run_ms: u64) {
         let node = self.nodes.get_mut(name);
         if let Some(since) = node.and_then(|node| node.away_since_run_ms.take()) {
@@ -46,7 +48,7 @@ impl Plan {
         }
     }
 
-    /// The plan ends, and some may be out of it still.
+    /// Finalizes the cost when the plan ends, including nodes that are still out of rotation.
     pub fn end_count(&mut self, run_ms: u64) {
         let away = self
             .nodes

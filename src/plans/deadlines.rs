@@ -1,4 +1,5 @@
-//! The host's own clocks for one node.
+//! The timeouts, waiting periods and retry counts for the steps of one node's update. The host
+//! enforces them on its own clock.
 
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
@@ -58,7 +59,7 @@ impl Default for Deadlines {
             drain: Millis::seconds(60),
             in_flight: InFlight::default(),
             flush: Millis::seconds(120),
-            // The largest artifact, written and read back twice over by a disk that takes 50 MB/s.
+            // Enough to write and read back the largest artifact twice on a 50 MB/s disk.
             backup: Millis::seconds(600),
             stop: Millis::seconds(300),
             start: Millis::seconds(60),
@@ -77,7 +78,8 @@ impl Default for Deadlines {
 }
 
 impl Deadlines {
-    /// A database that is well only in between never soaks for as long as it should.
+    /// Returns the upper limit on the soak step. Without it, a database that is only intermittently
+    /// healthy would never finish soaking.
     pub const fn soaking_max(&self) -> Millis {
         Millis(
             self.soak
@@ -87,9 +89,9 @@ impl Deadlines {
         )
     }
 
-    /// What is other there, as people read it.
+    /// Describes each field that differs in `new`, such as `verify 2m → 10m`.
     pub fn changes(&self, new: &Self) -> Vec<String> {
-        // Plain data, which JSON always holds.
+        // Serializing plain data cannot fail.
         let whole = |of: &Self| serde_json::to_value(of).unwrap_or_default();
         let (was, is) = (whole(self), whole(new));
         let fields = was.as_object().into_iter().flatten();
@@ -104,7 +106,8 @@ impl Deadlines {
             .collect()
     }
 
-    /// In a rollback nothing soaks: the old release has proven itself.
+    /// Returns the deadlines for a rollback, which skips soaking because the old release is known
+    /// to work.
     pub fn for_rollback(&self) -> Self {
         Self {
             soak: Millis(0),
@@ -128,7 +131,7 @@ mod tests {
         );
     }
 
-    /// Found in a ledger whose numbers had been changed at random.
+    /// A corrupted ledger file on a host can contain arbitrarily large durations.
     #[test]
     fn endless_patience_is_no_overflow() {
         let endless = Deadlines {

@@ -1,14 +1,14 @@
-//! What somebody changed of a plan after it was made.
+//! The record of an operator's change to an existing plan.
 
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Edit {
-    /// That the plan had afterwards.
+    /// The plan's revision after the edit.
     pub revision: u64,
     pub by: String,
     pub reason: Option<String>,
     pub wall_ms: u64,
-    /// As in `verify 2m → 10m`.
+    /// The changed settings, such as `verify 2m → 10m`.
     pub changes: Vec<String>,
 }

@@ -1,4 +1,8 @@
-//! The conditions for taking a node, by name. Judging them takes state and view: `machine` and `decision` do.
+//! The names of the safety checks (gates) that must pass before a node is disrupted.
+//! `machine::gates` and `decision::gates` evaluate them.
+//!
+//! A *slot* is one unit of the disruption budget, `max_unavailable`. A *wave* is the nodes of one
+//! zone.
 
 use std::fmt;
 
@@ -54,7 +58,8 @@ impl Gate {
         Self::Cache,
     ];
 
-    /// By a person who knows better. Each of the others keeps enough daemons and databases, or one change at a time.
+    /// Returns whether an operator may override this check. The others keep enough daemons and
+    /// databases running, or allow only one change at a time.
     pub const fn can_be_overridden(self) -> bool {
         matches!(
             self,
@@ -62,7 +67,8 @@ impl Gate {
         )
     }
 
-    /// Whoever made the plan wanted it to wait here.
+    /// Returns whether the check applies only because the plan's author requested it, so that
+    /// waiting for it is expected.
     pub const fn is_asked_for(self) -> bool {
         matches!(self, Self::Window | Self::Snapshot)
     }

@@ -1,4 +1,5 @@
-//! Somebody's word that nothing is rolled for a while: an incident, a holiday. The way back stays open.
+//! A hold: an operator's temporary stop on all rolls, for example during an incident or a holiday.
+//! Rollbacks are exempt.
 
 use serde::{Deserialize, Serialize};
 

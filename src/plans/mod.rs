@@ -1,5 +1,13 @@
-//! Plans: what an operator asked for, the plan's status machine, each node's progress, the gates' names, releases' versions.
-//! Nothing here knows nodes' intents, the log or time's source.
+//! The data types of a plan, which is one rolling operation on a set of nodes: an update, a
+//! restart, a drain or a rollback.
+//!
+//! An operator's request is a `spec::Spec`, which includes a `strategy::Strategy`. The cluster
+//! stores it as a `plan::Plan` with one `progress::Progress` per node. Both are state machines that
+//! reject invalid transitions. The other modules define the remaining parts of a plan, such as its
+//! safety checks, update window and approvals.
+//!
+//! This module does not depend on the Raft log, on nodes' desired state or on a clock. `machine`
+//! applies the transitions, and `decision` chooses the next one.
 
 pub mod approval;
 pub mod at_once;

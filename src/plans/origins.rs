@@ -1,5 +1,8 @@
-//! From where a binary may be fetched: an allow-list of URL prefixes. The log judges a plan by it and
-//! every host its download. Nothing is fetched here.
+//! The allowlist of URLs from which binaries may be fetched.
+//!
+//! The state machine checks each plan's URL against it, and each host checks its own downloads.
+//! This module also defines two URL conventions: `upload://NODE` and the `#sha256=` fragment. It
+//! fetches nothing.
 
 use std::fmt;
 
@@ -9,7 +12,7 @@ use crate::base::address::without_secrets;
 use crate::base::digest::Digest;
 use crate::base::ids::NodeName;
 
-/// An empty list allows nothing.
+/// The URL allowlist. An empty list allows nothing.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Origins {
     allowed: Vec<Allowed>,
@@ -17,49 +20,52 @@ pub struct Origins {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Allowed {
-    /// `https://`: every host.
+    /// A whole scheme, such as `https://`, which allows every host.
     Scheme(String),
-    /// `https://releases.example.org/aegis/`: this host and port, and paths below.
+    /// A prefix, such as `https://releases.example.org/aegis/`, which allows that host and port and
+    /// the paths below.
     Prefix(Url),
 }
 
-/// Why a URL, or an entry of the list, is not taken.
+/// The error for a rejected URL or an invalid allowlist entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NotAllowed {
-    /// As it may be shown.
+    /// The URL with its secrets redacted.
     pub url: String,
-    /// With what would help.
+    /// The reason, including a remedy if there is one.
     pub why: String,
 }
 
 const UPLOAD: &str = "upload";
-/// So a URL ends that says what arrives from it, as pip has it too.
+/// The URL fragment that holds the digest of the download, in the convention that pip uses.
 const ARCHIVE: &str = "#sha256=";
 
-/// The archive in which a program lies, where its URL says so: hosts that unpack whole releases get that, and check it.
+/// Returns the digest of the archive that contains the binary, if the URL has one. Hosts that
+/// unpack a whole release verify the archive against it.
 pub fn archive_at(url: &str) -> Option<Digest> {
     url.rsplit_once(ARCHIVE)?.1.parse().ok()
 }
 
-/// The same URL, and what must arrive from it.
+/// Returns `url` with its fragment replaced by the archive's digest.
 pub fn in_archive(url: &str, archive: &Digest) -> String {
     let plain = url.split('#').next().unwrap_or_default();
     format!("{plain}{ARCHIVE}{archive}")
 }
 
-/// The URL of a program that a person sent to this node's member.
+/// Returns the URL of a binary that an operator uploaded to this node's member.
 pub fn taken_by(node: &NodeName) -> String {
     format!("{UPLOAD}://{node}")
 }
 
-/// Whose member took it from a person; `None`: it has an origin.
+/// Returns the node that received an upload, or `None` if `url` is not an upload URL.
 pub fn taker(url: &Url) -> Option<NodeName> {
     let host = url.host_str().filter(|_| url.scheme() == UPLOAD)?;
     host.parse().ok()
 }
 
 impl Origins {
-    /// Entries are `http://`, `https://`, `file://` or `upload://` alone, or a URL of a directory or a file.
+    /// Parses an allowlist. Each entry is a bare scheme (`http://`, `https://`, `file://` or
+    /// `upload://`) or the URL of a directory or file.
     pub fn parse<T: AsRef<str>>(entries: impl IntoIterator<Item = T>) -> Result<Self, NotAllowed> {
         let allowed = entries.into_iter().map(|entry| parse_entry(entry.as_ref()));
         Ok(Self {
@@ -67,10 +73,11 @@ impl Origins {
         })
     }
 
-    /// The parsed URL, when the list allows it.
+    /// Returns the parsed URL if it is well formed and the allowlist permits it.
     pub fn check(&self, url: &str) -> Result<Url, NotAllowed> {
         let refuse = |why: &str| Err(refused(url, why));
-        // Parsers pass over these, so the text would not be what is fetched.
+        // URL parsers drop or rewrite these characters, so the fetched URL would differ from the
+        // text.
         let odd = |sign: char| sign.is_whitespace() || sign.is_control() || sign == '\\';
         if url.contains(odd) {
             return refuse("the URL contains whitespace, a control character or a backslash");
@@ -90,7 +97,8 @@ impl Origins {
         if parsed.scheme() == "file" && parsed.host().is_some() {
             return refuse("a file URL must not contain a host");
         }
-        // What a server makes of an encoded slash or dot is its secret, so a directory says nothing about such a path.
+        // Servers differ in how they decode an encoded slash or dot, so such a path could escape an
+        // allowed directory.
         let path = parsed.path().to_ascii_lowercase();
         let odd = path.contains("%2f") || path.contains("%2e");
         if path.contains("%5c") || (odd && parsed.scheme() == "file") {
@@ -111,12 +119,13 @@ impl Origins {
         refuse(&format!("{why}; to allow it, run `{}`", self.with(&parsed)))
     }
 
-    /// Whether an entry of the list stands for this URL, whatever else may speak against it.
+    /// Returns whether an entry matches `url`. Unlike `check`, this does no other validation.
     pub fn covers(&self, url: &Url) -> bool {
         self.allowed.iter().any(|allowed| allowed.covers(url))
     }
 
-    /// The command that allows the URL's host, or a file's directory, beside all that is allowed now.
+    /// Returns the command that adds the URL's host, or a file's directory, to the current
+    /// allowlist.
     fn with(&self, url: &Url) -> String {
         let prefix = |place| url.join(place).ok().map(Allowed::Prefix);
         let new = match url.scheme() {
@@ -138,7 +147,7 @@ impl Allowed {
         }
     }
 
-    /// No directory of it only.
+    /// Returns whether the entry allows every path on a host.
     fn is_whole(&self) -> bool {
         match self {
             Self::Scheme(_) => true,
@@ -156,14 +165,14 @@ impl fmt::Display for Allowed {
     }
 }
 
-/// Same scheme, host and port.
+/// Returns whether two URLs have the same scheme, host and port.
 pub fn same_origin(one: &Url, other: &Url) -> bool {
     one.scheme() == other.scheme()
         && one.host() == other.host()
         && one.port_or_known_default() == other.port_or_known_default()
 }
 
-/// `/a` covers `/a` and `/a/b`, not `/ab`.
+/// Matches whole path segments: `/a` covers `/a` and `/a/b`, but not `/ab`.
 fn below(prefix: &str, path: &str) -> bool {
     match path.strip_prefix(prefix) {
         Some(rest) => rest.is_empty() || prefix.ends_with('/') || rest.starts_with('/'),
@@ -239,7 +248,6 @@ mod tests {
         }
     }
 
-    /// `encoded_slash`
     #[test]
     fn encoded_slash_needs_a_whole_host_and_its_refusal_says_how() {
         let url = "https://gitlab.example/api/v4/projects/db%2Faegis/packages/generic/a/1.1.0/a";

@@ -1,4 +1,11 @@
-//! One rollout and its status machine. An edge is a method named for its event.
+//! A plan and its state machine.
+//!
+//! A plan is one rolling operation: an update, a restart, a drain or a rollback. Each transition is
+//! a method named for its event. Fields ending in `_run_ms` use the cluster's replicated run clock.
+//!
+//! There are two ways to roll back. An active plan changes its own status to `RollingBack`. A plan
+//! that has ended is undone by a new plan of kind `Rollback`, which moves forward to the old
+//! binaries.
 
 use std::collections::BTreeSet;
 
@@ -17,24 +24,27 @@ use crate::base::failure::Class;
 use crate::base::ids::{NodeName, PlanId, SnapshotId};
 use crate::base::shared;
 
-/// Whether a person has looked at its first nodes, where that is asked for.
+/// The state of the canary pause, in which an operator checks the first updated nodes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Canary {
+    /// The pause has not been reached, or the plan has none.
     #[default]
     Ahead,
-    /// Paused until then; a node that falls ill meanwhile still goes back by itself.
+    /// The plan is paused for the check. A node that becomes unhealthy meanwhile is still rolled
+    /// back automatically.
     Waits,
+    /// An operator resumed the plan.
     Passed,
 }
 
-/// Which nodes a rollback rolls back.
+/// The nodes that a rollback covers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Scope {
     All,
     Nodes(BTreeSet<NodeName>),
 }
 
-/// Why a plan turned, and since when.
+/// Why and when an active plan began to roll back, and which nodes that covers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Turn {
     pub scope: Scope,
@@ -42,81 +52,88 @@ pub struct Turn {
     pub since_run_ms: u64,
 }
 
+/// A plan as stored in the cluster state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Plan {
     pub id: PlanId,
     pub kind: Kind,
-    /// `None` where every node has its own target: it restarts, or returns to what it ran before.
+    /// `None` if each node has its own target, as in a restart or a rollback plan.
     pub release: Option<Release>,
-    /// The plan that this one rolls back.
+    /// For a plan of kind `Rollback`, the plan that it undoes.
     pub takes_back: Option<PlanId>,
-    /// As asked; `None` = all nodes registered when it is executed.
+    /// The requested nodes. `None` means every node that is registered when the plan is executed.
     pub asked_nodes: Option<BTreeSet<NodeName>>,
     pub strategy: Strategy,
-    /// Grows with every change an operator makes; proposals carry the one they rest on.
+    /// Increases with every change by an operator. Proposals carry the revision that they are based
+    /// on.
     pub revision: u64,
     pub creator: String,
     pub created_wall_ms: u64,
-    /// The entry that made it: the journal has nothing about it before.
+    /// The log index of the entry that created the plan. No earlier journal record refers to the
+    /// plan.
     #[serde(default)]
     pub created_index: u64,
     pub executed_wall_ms: Option<u64>,
     pub ended_wall_ms: Option<u64>,
     pub status: Status,
-    /// Set by cancel: the nodes in hand are put back or finished, then the plan is Cancelled.
+    /// Set by a cancel request. Nodes in progress are reverted or finished, and then the plan
+    /// becomes `Cancelled`.
     pub cancelling: bool,
-    /// Set when it turned; kept when it ended.
+    /// Set when the plan begins to roll back, and retained after it ends.
     pub turn: Option<Turn>,
-    /// A person had it turn.
+    /// Whether an operator requested the rollback.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub back_by_hand: bool,
-    /// Set when quorum was lost: when `run` reaches it, everything is rolled back.
+    /// Set when quorum was lost. When run time reaches it, every node is rolled back.
     pub notice_until_run_ms: Option<u64>,
+    /// When the plan last made progress, for `progress_deadline`.
     pub progressed_run_ms: u64,
     pub nodes: shared::Map<NodeName, Progress>,
-    /// One sentence: why it stands where it stands.
+    /// One sentence that explains the current status.
     pub detail: Option<String>,
     #[serde(default)]
     pub canary: Canary,
-    /// Of a drain.
+    /// For a drain plan, when the nodes return to rotation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub until: Option<Until>,
-    /// They do not hold it up: somebody said so.
+    /// The safety checks that an operator has overridden for this plan.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub overridden: BTreeSet<Gate>,
-    /// What it has cost the cluster until now.
+    /// The plan's effect on availability so far.
     #[serde(default)]
     pub cost: Cost,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub approvals: Vec<Approval>,
-    /// The newest, oldest first.
+    /// The most recent edits, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub edits: Vec<Edit>,
-    /// A node was permitted to start a release from which there is no way back.
+    /// Whether a node has had a restart permit for an irreversible release, which rules out a
+    /// rollback.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub past_no_return: bool,
-    /// In which it was made, where it must not begin in a later one.
+    /// The identity epoch in which the plan was created, if it must not start in a later one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub epoch_fence: Option<u64>,
-    /// The one that is taken before its first node, where its strategy asks for that.
+    /// The state snapshot taken before the first node is updated, if the strategy requires one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot: Option<SnapshotId>,
     /// `None` if the plan started before cluster version 2, and so runs without data checks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data: Option<DataPolicy>,
-    /// What the operator allowed when rolling this plan back while it was live.
+    /// The data policy that the operator gave when rolling this plan back while it was active.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rollback_data: Option<DataPolicy>,
 }
 
-/// The edge does not exist from this status.
+/// The error for an event that is not allowed in the plan's current status.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WrongStatus {
     pub status: String,
     pub event: String,
 }
 
-/// Every edge of the status machine: from, event, to. The diagram and the coverage come from here.
+/// Every transition as (from, event, to). The state diagram and the transition coverage check are
+/// derived from this table.
 #[cfg(any(test, feature = "testing"))]
 pub const EDGES: &[(&str, &str, &str)] = &[
     ("Pending", "execute", "InProgress"),
@@ -137,7 +154,7 @@ pub const EDGES: &[(&str, &str, &str)] = &[
 ];
 
 impl Plan {
-    /// The backup to which this plan takes the node's data back.
+    /// Returns the database backup that this plan restores on `node`, if any.
     pub fn restores(&self, node: &NodeName) -> Option<String> {
         self.nodes
             .get(node)?
@@ -180,7 +197,8 @@ impl Plan {
         )
     }
 
-    /// Starts to take nodes back. A wider scope replaces a narrower one.
+    /// Starts rolling back. If a rollback has already begun, its scope is widened and never
+    /// narrowed.
     pub fn turn(&mut self, turn: Turn) -> Result<(), WrongStatus> {
         if !self.status.is_live() {
             return Err(self.wrong("turn"));
@@ -257,7 +275,7 @@ impl Plan {
         self.edge("cancelled", may, Status::Cancelled)
     }
 
-    /// The binary this plan puts on a node.
+    /// Returns the binary that this plan installs on `node`.
     pub fn target_of(&self, node: &NodeName) -> Option<Binary> {
         let own = self
             .nodes
@@ -266,32 +284,31 @@ impl Plan {
         own.or_else(|| self.release.as_ref().map(Release::binary))
     }
 
-    /// It brings a release.
     pub fn is_update(&self) -> bool {
         self.kind == Kind::Update
     }
 
-    /// It leads back to what a release replaced.
+    /// Returns whether this plan was created to undo another plan.
     pub fn leads_back(&self) -> bool {
         self.kind == Kind::Rollback
     }
 
-    /// What it does to its nodes can be taken back.
+    /// Returns whether plans of this kind can be rolled back.
     pub fn can_turn(&self) -> bool {
         matches!(self.kind, Kind::Update | Kind::Restart)
     }
 
-    /// It goes forward to where its nodes came from.
+    /// Returns whether this is a plan of kind `Rollback` that may currently disrupt more nodes.
     pub fn is_rollback(&self) -> bool {
         self.leads_back() && self.goes_forward()
     }
 
-    /// True while the plan may disrupt further nodes with its release.
+    /// Returns whether the plan may disrupt more nodes to move them to its target.
     pub fn goes_forward(&self) -> bool {
         self.status == Status::InProgress && !self.cancelling && self.notice_until_run_ms.is_none()
     }
 
-    /// True when the rollback now running, or paused, is to take this node back.
+    /// Returns whether the plan's own rollback, running or paused, covers `node`.
     pub fn takes_back(&self, node: &NodeName) -> bool {
         let turned = matches!(
             self.status,
@@ -308,7 +325,10 @@ impl Plan {
             })
     }
 
-    /// In a hard fork a node that is skipped would stay on what the others must never meet. Going back waits for nobody.
+    /// Returns whether a node may be skipped.
+    ///
+    /// In a hard fork, a skipped node would stay on a version that must never run alongside the new
+    /// one. A rollback may always skip nodes, so that one node cannot block it.
     pub fn may_leave_behind(&self) -> bool {
         let goes_back = match self.status {
             Status::RollingBack => true,
@@ -326,7 +346,8 @@ impl Plan {
         self.release.as_ref().is_some_and(|new| new.back_up_data)
     }
 
-    /// The nodes on which a way back gives up what clients wrote: their data go back to before the update with the binary.
+    /// Returns the nodes in `scope` on which a rollback would lose client writes, because it
+    /// restores the data directory from before the update.
     pub fn written_since(&self, scope: &Scope) -> Vec<&NodeName> {
         let changed = self.backs_up_data();
         let is_meant = |name: &NodeName| match scope {
@@ -338,7 +359,8 @@ impl Plan {
         nodes.map(|(name, _)| name).collect()
     }
 
-    /// In a hard fork: another node than this has not proven itself on the new release.
+    /// Returns whether this is a hard fork in which a node other than `node` has not yet been
+    /// verified on the new release.
     pub fn has_others_behind(&self, node: &NodeName) -> bool {
         let is_there = |status: &progress::Status| match status {
             progress::Status::Updating { step } => *step >= Some(progress::Step::Rejoining),
@@ -422,7 +444,7 @@ mod tests {
         }
     }
 
-    /// The table is what the methods do: every status meets every event.
+    /// Applies every event to every status and compares the result with `EDGES`.
     #[test]
     fn the_table_is_what_the_methods_do() {
         let paused = |of| Status::Paused {

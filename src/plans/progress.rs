@@ -1,4 +1,9 @@
-//! How far one node of a plan is. An edge is a method named for its event; an impossible edge is refused.
+//! The state machine of one node within a plan.
+//!
+//! Each transition is a method of `Status`, named for its event, that returns the new status or an
+//! error. A *grant* is the leader's decision to disrupt the node, and a *permit* is the lease that
+//! its host then needs for each disruptive step. Fields ending in `_run_ms` use the cluster's
+//! replicated run clock.
 
 use std::fmt;
 
@@ -25,7 +30,7 @@ pub enum Step {
 }
 
 impl Step {
-    /// Of a roll, in order.
+    /// The steps of an update, in order.
     pub const OF_ROLL: [Self; 9] = [
         Self::Staging,
         Self::Draining,
@@ -38,7 +43,7 @@ impl Step {
         Self::Soaking,
     ];
 
-    /// The steps of a taken node, in order.
+    /// The steps that follow a grant, in order.
     pub const TAKEN: [Self; 8] = [
         Self::Draining,
         Self::Flushing,
@@ -50,7 +55,7 @@ impl Step {
         Self::Soaking,
     ];
 
-    /// What a node does in it, as in `db2 restarts`.
+    /// Describes the step, to complete a sentence such as `db2 is restarting`.
     pub const fn doing(self) -> &'static str {
         match self {
             Self::Staging => "fetching the release",
@@ -88,12 +93,14 @@ impl fmt::Display for Step {
     }
 }
 
+/// The status of a node in a plan.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Status {
     Pending,
     Staging,
     Staged,
-    /// Granted and not begun, or somewhere between Draining and Soaking.
+    /// The node has a grant. `step` is `None` until its host starts, and then runs from Draining to
+    /// Soaking.
     Updating {
         step: Option<Step>,
     },
@@ -115,8 +122,8 @@ pub enum Status {
     },
 }
 
-/// Every edge of a node's status machine: from, event, to, with the steps between Draining and Soaking as
-/// one status. The diagram and the coverage come from here.
+/// Every transition as (from, event, to), with the steps from Draining to Soaking merged into one
+/// status. The state diagram and the transition coverage check are derived from this table.
 #[cfg(any(test, feature = "testing"))]
 pub const EDGES: &[(&str, &str, &str)] = &[
     ("Pending", "stage", "Staging"),
@@ -153,31 +160,35 @@ pub const EDGES: &[(&str, &str, &str)] = &[
     ("NeedsOperator", "skip", "Skipped"),
 ];
 
-/// One node of a plan.
+/// A plan's record of one of its nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Progress {
     pub status: Status,
-    /// `run` time of the last change.
+    /// When the status last changed.
     pub since_run_ms: u64,
-    /// Where the node goes back to; fixed for the plan by the last preflight before its drain permit.
+    /// The binary that a rollback restores. It is fixed by the host's last preflight report before
+    /// the drain permit.
     pub rollback_target: Option<Binary>,
-    /// Where a plan of kind rollback takes this node; `None` in an update, where the release says it.
+    /// The binary that this node should run, if the plan has no release of its own, as in a
+    /// rollback plan. `None` in an update.
     pub target: Option<Binary>,
-    /// True once a drain permit of this plan was accepted for the node.
+    /// Whether a drain permit of this plan was accepted for the node.
     pub permitted: bool,
-    /// How far it got on its way forward. What it treads again, after it was returned, is no progress of the plan.
+    /// The furthest point that the update has reached. Steps that are repeated after a revert do
+    /// not count as progress of the plan.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reached: Option<Reach>,
-    /// `run` time since when it is out of the balancer for this plan.
+    /// When the node left rotation for this plan. `None` while it is in rotation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub away_since_run_ms: Option<u64>,
-    /// `run` time since when nobody hears its host.
+    /// When the node's host was recorded as unreachable. `None` while it is reachable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cut_off_since_run_ms: Option<u64>,
-    /// Clients may have written through the plan's binary.
+    /// Whether clients may have written data through the plan's binary.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_served: bool,
-    /// The backup that its database made for this update; in a plan of kind rollback, the one that is restored.
+    /// The name of the database backup taken for this update. In a rollback plan, the backup to
+    /// restore.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<String>,
     /// What the data checks found on this node.
@@ -185,7 +196,7 @@ pub struct Progress {
     pub data_notes: Vec<String>,
 }
 
-/// How far on the way forward: by the status in the order of the way, then by the step.
+/// A point in a node's update, ordered by status and then by step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Reach {
     Staging,
@@ -193,7 +204,7 @@ pub enum Reach {
     Granted(Option<Step>),
 }
 
-/// The edge does not exist.
+/// The error for an event that is not allowed in the node's current status.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WrongEdge {
     pub from: String,
@@ -217,6 +228,7 @@ impl Status {
         }
     }
 
+    /// Returns whether entering this status takes the node out of rotation.
     pub const fn leaves_balancer(&self) -> bool {
         matches!(
             self,
@@ -228,7 +240,7 @@ impl Status {
         )
     }
 
-    /// It is back in the balancer.
+    /// Returns whether the node is back in rotation in this status.
     pub const fn serves_again(&self) -> bool {
         matches!(
             self,
@@ -242,7 +254,8 @@ impl Status {
         )
     }
 
-    /// Clients reach it from the end of Rejoining on, at the latest.
+    /// Returns whether clients may be reaching the new binary. They do by the end of Rejoining at
+    /// the latest.
     const fn serves_new(&self) -> bool {
         matches!(
             self,
@@ -252,7 +265,8 @@ impl Status {
         )
     }
 
-    /// `None`: not on the way forward, or at its beginning.
+    /// Returns how far the update is, or `None` if it has not started or is no longer moving
+    /// forward.
     const fn reach(&self) -> Option<Reach> {
         match self {
             Self::Staging => Some(Reach::Staging),
@@ -262,7 +276,7 @@ impl Status {
         }
     }
 
-    /// The status in the table of edges: the steps of a taken node are one.
+    /// Returns the name used in `EDGES`, where all steps of an update are one status.
     pub const fn kind(&self) -> &'static str {
         match self {
             Self::Updating { .. } => "Updating",
@@ -270,7 +284,7 @@ impl Status {
         }
     }
 
-    /// Staging begun on the host.
+    /// The host started staging.
     pub fn stage(&self) -> Result<Self, WrongEdge> {
         match self {
             Self::Pending | Self::Staging => Ok(Self::Staging),
@@ -278,7 +292,7 @@ impl Status {
         }
     }
 
-    /// The new binary lies verified on the host.
+    /// The host has stored and verified the new binary.
     pub fn staged(&self) -> Result<Self, WrongEdge> {
         match self {
             Self::Pending | Self::Staging => Ok(Self::Staged),
@@ -286,7 +300,7 @@ impl Status {
         }
     }
 
-    /// Granted, or taken again.
+    /// The leader granted the update, or renewed the grant.
     pub fn grant(&self) -> Result<Self, WrongEdge> {
         match self {
             Self::Staged | Self::Updating { .. } => Ok(Self::Updating { step: None }),
@@ -308,7 +322,7 @@ impl Status {
         }
     }
 
-    /// The node runs the plan's binary, healthy, with the expected version.
+    /// The node is healthy and runs the plan's binary with the expected version.
     pub fn updated(&self) -> Result<Self, WrongEdge> {
         match self {
             Self::Pending | Self::Staging | Self::Updating { .. } => Ok(Self::Updated),
@@ -316,7 +330,7 @@ impl Status {
         }
     }
 
-    /// Put back before anything was swapped; it may be taken again.
+    /// The node was reverted before its binary was swapped. It can get another grant.
     pub fn return_grant(&self) -> Result<Self, WrongEdge> {
         match self {
             Self::Updating { .. } => Ok(Self::Staged),
@@ -335,7 +349,7 @@ impl Status {
         }
     }
 
-    /// Nothing more is tried by itself.
+    /// The node failed, and nothing more is attempted automatically.
     pub fn need_operator(&self, class: Class, detail: String) -> Result<Self, WrongEdge> {
         match self {
             Self::Pending
@@ -347,7 +361,7 @@ impl Status {
         }
     }
 
-    /// Granted, or taken again, to go back to the rollback target.
+    /// The leader granted a rollback to the rollback target, or renewed that grant.
     pub fn grant_rollback(&self) -> Result<Self, WrongEdge> {
         match self {
             Self::Failed { .. }
@@ -358,7 +372,7 @@ impl Status {
         }
     }
 
-    /// Runs the rollback target again.
+    /// The node runs its rollback target again.
     pub fn rolled_back(&self) -> Result<Self, WrongEdge> {
         match self {
             Self::RollingBack { .. } | Self::Failed { .. } => Ok(Self::RolledBack),
@@ -366,7 +380,7 @@ impl Status {
         }
     }
 
-    /// An operator, or the strategy, ends the plan's interest in the node.
+    /// An operator or the plan's strategy skipped the node.
     pub fn skip(&self, reason: String) -> Result<Self, WrongEdge> {
         match self {
             Self::Updated | Self::RolledBack | Self::Skipped { .. } => Err(self.wrong("skip")),
@@ -374,7 +388,7 @@ impl Status {
         }
     }
 
-    /// An operator asks for another try.
+    /// An operator requested another attempt.
     pub fn retry(&self) -> Result<Self, WrongEdge> {
         match self {
             Self::Failed { .. } | Self::Skipped { .. } => Ok(Self::Pending),
@@ -391,7 +405,7 @@ impl Status {
 }
 
 impl Progress {
-    /// Somebody works on its host.
+    /// Returns whether a drain plan has the node out of rotation for host maintenance.
     pub fn is_drained(&self) -> bool {
         let step = Some(Step::Drained);
         self.status == Status::Updating { step }
@@ -413,7 +427,8 @@ impl Progress {
         }
     }
 
-    /// Enters `status` at that time of `run`; true if the node never got so far.
+    /// Enters `status` at `run_ms`. Returns whether this counts as progress, which a repeated step
+    /// does not.
     pub fn enter(&mut self, status: Status, run_ms: u64) -> bool {
         self.since_run_ms = run_ms;
         let reach = status.reach();
@@ -426,8 +441,10 @@ impl Progress {
         farther
     }
 
-    /// Takes a preflight's word on where the node goes back to. A node that is tried again may run the plan's
-    /// binary by then: once it was permitted, what it said before stands.
+    /// Records the rollback target from a preflight report, and returns the target in effect.
+    ///
+    /// The target is fixed once the node has had a drain permit. A node that is retried may already
+    /// run the plan's binary, and would otherwise report that as its rollback target.
     pub fn goes_back_to(&mut self, said: &Binary) -> &Binary {
         if !self.permitted {
             self.rollback_target = None;
@@ -442,7 +459,7 @@ mod tests {
 
     use super::*;
 
-    /// The table is what the methods do: every status meets every event.
+    /// Applies every event to every status and compares the result with `EDGES`.
     #[test]
     fn the_table_is_what_the_methods_do() {
         let (class, detail) = (Class::DrainFailed, String::new);

@@ -1,4 +1,5 @@
-//! Where the releases of a cluster lie that does not name a URL for each: `https://host/{version}/aegis-server`.
+//! The release source: a URL template, such as `https://host/{version}/aegis-server`, that lets an
+//! operator roll a version without giving its URL.
 
 use semver::Version;
 
@@ -6,12 +7,13 @@ use super::origins::{NotAllowed, Origins};
 
 const PLACE: &str = "{version}";
 
-/// The URL of this version's file.
+/// Returns the URL of `version` by filling in the template.
 pub fn at(source: &str, version: &Version) -> String {
     source.replace(PLACE, &version.to_string())
 }
 
-/// An origin that is not allowed would be refused with every plan.
+/// Validates a template when it is set. A URL outside the allowlist would otherwise fail with every
+/// plan.
 pub fn check(source: &str, origins: &Origins) -> Result<(), NotAllowed> {
     let url = at(source, &Version::new(1, 0, 0));
     if !source.contains(PLACE) {

@@ -1,4 +1,4 @@
-//! What an operator asks for, and the binaries it is about.
+//! A request for a plan, and the types that identify releases and binaries.
 
 use std::collections::BTreeSet;
 
@@ -33,39 +33,41 @@ pub struct Binary {
     pub digest: Digest,
 }
 
-/// The release of an update: where every node gets it and what must arrive.
+/// The release that an update installs: where nodes fetch it and which digest it must have.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Release {
     pub version: Version,
     pub url: String,
     pub sha256: Digest,
-    /// The oldest version in whose place it can be put.
+    /// The oldest version that can be upgraded directly to this release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub upgrades_from: Option<Version>,
-    /// It changes the form of the database's data: each node's are copied before, and go back with the program.
+    /// The release changes the data format. Each node's data directory is copied first, and a
+    /// rollback restores the copy along with the binary.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub back_up_data: bool,
-    /// It must never run beside what it replaces.
+    /// The release must never run at the same time as the version that it replaces.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub hard_fork: bool,
-    /// It changes the data for good: without a copy of them, nothing goes back once a node has started it.
+    /// The release changes the data permanently. Without a data-directory copy, no rollback is
+    /// possible once a node has started it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub irreversible: bool,
 }
 
-/// A release that somebody sent to a member before any plan brought it.
+/// A release that was uploaded to a member ahead of any plan.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Uploaded {
-    /// Grows with each upload.
+    /// A sequence number that increases with each upload.
     pub number: u64,
-    /// So many plans had been made by then.
+    /// The number of plans that had been created at the time of the upload.
     pub plans_before: u64,
     pub release: Release,
 }
 
 impl Release {
-    /// Of which nothing more is said.
+    /// Creates a release with no upgrade constraints or flags.
     pub const fn plain(version: Version, url: String, sha256: Digest) -> Self {
         Self {
             version,
@@ -78,11 +80,12 @@ impl Release {
         }
     }
 
-    /// Build metadata do not count.
+    /// Returns whether the release has this version, ignoring build metadata.
     pub fn is(&self, version: &Version) -> bool {
         self.version.cmp_precedence(version).is_eq()
     }
 
+    /// Returns whether the release is irreversible and has no data-directory copy to roll back to.
     pub const fn has_no_way_back(&self) -> bool {
         self.irreversible && !self.back_up_data
     }
@@ -95,22 +98,24 @@ impl Release {
     }
 }
 
-/// When a drained node returns by itself: by the cluster's `run` time, or by its own host's clock where it hears nobody.
+/// When a drained node automatically returns to rotation. `run_ms` is on the cluster's run clock.
+/// An isolated host compares `wall_ms` with its own clock instead.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Until {
     pub run_ms: u64,
     pub wall_ms: u64,
 }
 
-/// A checked request for a plan.
+/// A validated request to create a plan.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Spec {
     pub release: Option<Release>,
-    /// Without a release: for how long the nodes are drained. Absent as well: they restart with what they run.
+    /// For a plan without a release, how long to drain the nodes. If this is also `None`, the nodes
+    /// restart with their current binary.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drain_ms: Option<u64>,
-    /// `None`: every node registered when the plan is executed.
+    /// The nodes to include. `None` means every node that is registered when the plan is executed.
     pub nodes: Option<BTreeSet<NodeName>>,
     pub strategy: Strategy,
     #[serde(default, skip_serializing_if = "DataPolicy::is_default")]

@@ -1,9 +1,10 @@
-//! How far a plan is.
+//! The status of a plan as a whole. The transitions are in `plans::plan`.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+/// Whether a plan is moving toward its target or rolling back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Direction {
     Forward,
@@ -14,7 +15,8 @@ pub enum Direction {
 pub enum Status {
     Pending,
     InProgress,
-    /// Remembers which way it was going; `quorum_lost` when that is why, or happened meanwhile.
+    /// `of` is the direction in which the plan was moving. `quorum_lost` is set if quorum was lost
+    /// before or during the pause.
     Paused {
         of: Direction,
         quorum_lost: bool,
@@ -40,6 +42,7 @@ impl Status {
         }
     }
 
+    /// Returns whether the plan has started and has not ended.
     pub const fn is_live(&self) -> bool {
         matches!(
             self,

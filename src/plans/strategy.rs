@@ -1,4 +1,5 @@
-//! How a plan runs: budgets, order, deadlines, and what follows a failure.
+//! The settings that control how a plan runs: its disruption budget, node order, deadlines and
+//! failure handling.
 
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
@@ -128,7 +129,7 @@ pub enum OnHandoffFailure {
     Pause,
 }
 
-/// The real database is stopped, started and verified within four to five seconds.
+/// The typical time to stop, start and verify a database. The real one takes four to five seconds.
 const RESTART_USUAL: Millis = Millis::seconds(5);
 
 impl Default for Strategy {
@@ -159,7 +160,8 @@ impl Default for Strategy {
 }
 
 impl Strategy {
-    /// With what follows from a hard fork.
+    /// Returns the strategy with the settings that a hard fork implies. Other strategies are
+    /// unchanged.
     pub fn completed(self) -> Self {
         match self.hard_fork {
             false => self,
@@ -177,14 +179,15 @@ impl Strategy {
         }
     }
 
-    /// The databases that must stay healthy while one more goes down, of `nodes` in the whole cluster.
+    /// Returns how many databases must stay healthy when another goes down, in a cluster of `nodes`
+    /// nodes.
     pub fn min_available_of(&self, nodes: usize) -> usize {
         let others = nodes.saturating_sub(self.max_unavailable as usize);
         self.min_available
             .map_or(majority(nodes).min(others), |asked| asked as usize)
     }
 
-    /// About how long so many nodes take of which none has anything against it.
+    /// Estimates how long updating `nodes` nodes takes if nothing blocks or fails.
     pub fn takes(&self, nodes: usize, deadlines: &Deadlines) -> Millis {
         let at_once = usize::try_from(self.max_unavailable).unwrap_or(usize::MAX);
         let waves = nodes.div_ceil(at_once.max(1)) as u64;
@@ -199,8 +202,10 @@ impl Strategy {
         Millis(each.saturating_mul(waves))
     }
 
-    /// How much of the window must be left to take a node: enough for that one. Before the first, enough for all, where
-    /// the window is that long.
+    /// Returns how much of the update window must remain for a node's update to start.
+    ///
+    /// This is normally the time for one node. Before the first node it is the time for all
+    /// remaining nodes, provided that the window is long enough for that.
     pub fn needs(&self, window: &Window, left: usize, began: bool) -> Millis {
         let all = self.takes(left, &self.deadlines);
         match !began && all.0 <= window.length_ms() {

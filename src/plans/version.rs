@@ -1,16 +1,17 @@
-//! Versions of releases as people and databases write them: `1.2.0`, `v1.2.0` and `1.2.0+build5` are one.
-//! Whatever compares two of them asks here.
+//! Parsing and comparison of release versions. Every comparison goes through this module, so that
+//! `1.2.0`, `v1.2.0` and `1.2.0+build5` always count as the same version.
 
 use std::cmp::Ordering;
 
 use semver::Version;
 
-/// `1.2.0` or `v1.2.0`, as a request names it.
+/// Parses a version from a request: strict semver with an optional `v` prefix.
 pub fn asked(text: &str) -> Result<Version, semver::Error> {
     Version::parse(bare(text))
 }
 
-/// What a database calls itself against what is expected. Words that are no version are compared as they are.
+/// Returns whether two version strings name the same version. If either cannot be parsed, they are
+/// compared as text.
 pub fn same(one: &str, other: &str) -> bool {
     match (said(one), said(other)) {
         (Some(one), Some(other)) => one.cmp_precedence(&other) == Ordering::Equal,
@@ -18,12 +19,12 @@ pub fn same(one: &str, other: &str) -> bool {
     }
 }
 
-/// Whether a release is newer than what runs, as far as one can tell.
+/// Returns whether `release` is newer than `running`. False if `running` cannot be parsed.
 pub fn is_newer(release: &Version, running: &str) -> bool {
     said(running).is_some_and(|running| release.cmp_precedence(&running) == Ordering::Greater)
 }
 
-/// Whether a release is older than what runs. A database that says no version cannot tell.
+/// Returns whether `release` is older than `running`. False if `running` cannot be parsed.
 pub fn is_older(release: &Version, running: &str) -> bool {
     said(running).is_some_and(|running| release.cmp_precedence(&running) == Ordering::Less)
 }
@@ -33,7 +34,8 @@ fn bare(text: &str) -> &str {
     text.strip_prefix(['v', 'V']).unwrap_or(text)
 }
 
-/// Databases are freer than requests: `1.2` is `1.2.0`, and `2026.01.05` is a version too.
+/// Parses a version that a database reported. This is more lenient than for requests: `1.2` means
+/// `1.2.0`, and `2026.01.05` is accepted.
 fn said(text: &str) -> Option<Version> {
     let text = bare(text);
     let (numbers, label) = text.split_at(text.find(['-', '+']).unwrap_or(text.len()));
@@ -50,7 +52,6 @@ fn said(text: &str) -> Option<Version> {
 mod tests {
     use super::*;
 
-    /// `version_with_v`
     #[test]
     fn version_with_v_or_build_metadata_is_the_same_version() {
         for other in [
@@ -69,7 +70,6 @@ mod tests {
         assert!(same("nightly", "nightly") && same("2026.01.05", "2026.1.5"));
     }
 
-    /// `version_with_v`
     #[test]
     fn version_with_v_is_ordered_like_one_without() {
         let release = asked("v1.1.0").unwrap();

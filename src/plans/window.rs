@@ -1,5 +1,5 @@
-//! Days and hours, in UTC, as in `sat,sun 02:00-04:00`: when nodes may be taken, and when releases are rolled without
-//! anybody.
+//! Update windows: weekly periods in UTC, such as `sat,sun 02:00-04:00`. They limit when a plan may
+//! update nodes and when releases are rolled automatically.
 
 use std::fmt;
 use std::str::FromStr;
@@ -10,14 +10,14 @@ const DAYS: [&str; 7] = ["mon", "tue", "wed", "thu", "fri", "sat", "sun"];
 const DAILY: &str = "daily";
 const MINUTE_MS: u64 = 60_000;
 const DAY: u64 = 24 * 60;
-/// 1 January 1970 was a Thursday.
+/// The index in `DAYS` of 1 January 1970, a Thursday.
 const FIRST_DAY: u64 = 3;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Window {
-    /// From Monday on.
+    /// The days on which the window opens, starting with Monday.
     days: [bool; 7],
-    /// Minutes of the day. An end that is not after the beginning is on the next day.
+    /// Minutes since midnight. If the end is not after the start, the window ends on the next day.
     begins: u64,
     ends: u64,
 }
@@ -27,11 +27,11 @@ impl Window {
         self.left_ms(wall_ms).is_some()
     }
 
-    /// Until it ends; `None` outside of it.
+    /// Returns the time until the window closes, or `None` if it is closed.
     pub fn left_ms(&self, wall_ms: u64) -> Option<u64> {
         let began = |day: u64| self.begin_ms(day).filter(|begin| *begin <= wall_ms);
         let today = wall_ms / MINUTE_MS / DAY;
-        // Through midnight it belongs to the day on which it began.
+        // A window that spans midnight belongs to the day on which it opens.
         let days = [Some(today), today.checked_sub(1)];
         let ends = days.into_iter().flatten().filter_map(began);
         let ends = ends.map(|begin| begin.saturating_add(self.length_ms()));
@@ -40,7 +40,7 @@ impl Window {
             .map(|end| end - wall_ms)
     }
 
-    /// Until it begins next.
+    /// Returns the time until the window next opens.
     pub fn begins_in_ms(&self, wall_ms: u64) -> u64 {
         let today = wall_ms / MINUTE_MS / DAY;
         let mut begins = (today..=today + 7).filter_map(|day| self.begin_ms(day));
@@ -56,7 +56,8 @@ impl Window {
         minutes * MINUTE_MS
     }
 
-    /// Of that day since 1970, if it is one of its days.
+    /// Returns when the window opens on `day`, counted from the Unix epoch, or `None` if it does
+    /// not open that day.
     fn begin_ms(&self, day: u64) -> Option<u64> {
         let of_week = usize::try_from((day + FIRST_DAY) % 7).ok()?;
         let is_on = self.days.get(of_week).copied().unwrap_or_default();
@@ -142,7 +143,7 @@ mod tests {
         assert!(!inside("daily 02:00-04:00", 3, 4, 0));
         assert!(inside("sat,SUN 02:00-04:00", 6, 3, 59));
         assert!(!inside("sat,sun 02:00-04:00", 0, 3, 0));
-        // Through midnight it belongs to the day on which it begins.
+        // A window that spans midnight belongs to the day on which it opens.
         assert!(inside("sun 22:00-02:00", 6, 23, 0));
         assert!(inside("sun 22:00-02:00", 0, 1, 59));
         assert!(!inside("sun 22:00-02:00", 6, 1, 0));

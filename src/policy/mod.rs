@@ -1,5 +1,8 @@
-//! Whether a release becomes active without anybody typing it: allow, defer or deny, with every reason. The leader, the
-//! API and the library all ask here. Whose signatures count is each host's own to say (`agent::trust`).
+//! The policy for automatic rolls: whether a release may be rolled without an operator's command.
+//!
+//! The result is allow, defer or deny, with every reason that applies. The leader, the API and the
+//! library all use this module. It does not check signatures, which each host does in
+//! `agent::trust`.
 
 use std::collections::BTreeSet;
 
@@ -7,18 +10,18 @@ use crate::base::duration::told;
 use crate::base::ids::{NodeName, PlanId};
 use crate::plans::window::Window;
 
-/// What a cluster asks of a release before it rolls it by itself.
+/// The conditions under which a cluster rolls a release automatically.
 #[derive(Debug, Clone, Default)]
 pub struct Policy {
-    /// A release that is signed for another cohort is denied.
+    /// The cluster's cohorts. A release that is signed for another cohort is denied.
     pub cohorts: BTreeSet<String>,
-    /// `None`: nothing is rolled by itself.
+    /// The update window. `None` disables automatic rolls.
     pub window: Option<Window>,
-    /// So many others must have said yes.
+    /// The number of approvals required.
     pub approvals: usize,
 }
 
-/// A release, as whoever signed it describes it, and how it stands now.
+/// A release to evaluate: the properties from its manifest, and its current circumstances.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Candidate<'a> {
     pub cohort: Option<&'a str>,
@@ -27,7 +30,7 @@ pub struct Candidate<'a> {
     pub hard_fork: bool,
     pub irreversible: bool,
     pub approvals: usize,
-    /// So much of the window must be left.
+    /// The estimated duration of the roll. At least this much of the window must remain.
     pub takes_ms: u64,
     pub now_unix_ms: u64,
 }
@@ -35,12 +38,13 @@ pub struct Candidate<'a> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Decision {
     Allow,
-    /// Every reason may pass by itself.
+    /// Every reason can clear without an operator.
     Defer(Vec<Reason>),
-    /// At least one reason stays until a person acts.
+    /// At least one reason lasts until an operator acts.
     Deny(Vec<Reason>),
 }
 
+/// A reason not to roll a release automatically.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Reason {
     #[error("no update window is set; set one with `aegis-updates policy set --window HOURS`")]
@@ -61,14 +65,13 @@ pub enum Reason {
     NotNewest,
     #[error("every node already runs the release")]
     Active,
-    /// Each release is tried once.
     #[error("each release is attempted only once, and plan {0} already exists for this one")]
     Planned(PlanId),
     #[error("plan {0} is active")]
     Live(PlanId),
     #[error("{0}")]
     Held(String),
-    /// Whoever typed `roll` would be refused too.
+    /// A manual `roll` would be rejected too.
     #[error("{detail}")]
     Refused { code: &'static str, detail: String },
     #[error("{0} is unhealthy, out of rotation or was changed externally")]
@@ -76,7 +79,7 @@ pub enum Reason {
 }
 
 impl Policy {
-    /// All that this policy has against the release.
+    /// Returns every reason that this policy has not to roll `candidate`.
     pub fn reasons(&self, candidate: &Candidate<'_>) -> Vec<Reason> {
         let now = candidate.now_unix_ms;
         let hours = match &self.window {
@@ -113,7 +116,7 @@ impl From<Vec<Reason>> for Decision {
 }
 
 impl Reason {
-    /// Stable, snake_case.
+    /// Returns a stable identifier in snake_case.
     pub const fn code(&self) -> &'static str {
         match self {
             Self::NotScheduled => "not_scheduled",

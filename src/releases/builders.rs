@@ -1,4 +1,5 @@
-//! Whether enough builders made the same file from the same source, by their certificates.
+//! Checks build certificates to confirm that enough independent builders produced the same binary
+//! from the same source.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroUsize;
@@ -9,9 +10,10 @@ use serde_json::{Value, json};
 use super::certificate::{Certificate, Predicate, Resource, Statement};
 use crate::base::digest::Digest;
 
-/// That `externalParameters` are the source's repository and its commit.
+/// The SLSA build type whose `externalParameters` are the source repository and the commit.
 const BUILD: &str = "urn:aegis-updates:build:1";
 
+/// The SLSA provenance (v1) predicate.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Provenance {
@@ -20,7 +22,7 @@ struct Provenance {
 }
 
 impl Provenance {
-    /// The commits of all that went into it.
+    /// Returns the commits of all build inputs, sorted and separated by spaces.
     fn source(&self) -> String {
         let dependencies = self.build_definition.resolved_dependencies.iter();
         let commits = dependencies.filter_map(|one| one.digest.get("gitCommit"));
@@ -52,37 +54,37 @@ struct Builder {
     id: String,
 }
 
-/// Who built what from what.
+/// A builder's claim that it built `file` from a commit.
 #[derive(Debug, Clone)]
 pub struct Build<'a> {
     pub file: Digest,
-    /// A URI that names the builder.
+    /// A URI that identifies the builder.
     pub builder: &'a str,
-    /// Of the source's repository.
+    /// The URL of the source repository.
     pub source: &'a str,
     pub commit: &'a str,
 }
 
-/// Whose word a host asks for, and of how many of them.
+/// The builders that a host trusts, and how many of them must certify a release.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Builders {
-    /// Public keys: Ed25519 or ECDSA on P-256, as X.509 writes them.
+    /// Ed25519 or ECDSA P-256 public keys, in X.509 encoding.
     pub keys: BTreeSet<Vec<u8>>,
     pub needed: NonZeroUsize,
 }
 
-/// What enough builders agree on.
+/// The source on which enough builders agree, and those builders.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Certified {
-    /// Of all that went into it, with blanks between.
+    /// The commits of all build inputs, separated by spaces.
     pub commits: String,
     pub builders: BTreeSet<String>,
 }
 
-/// Why the word of others is not enough.
+/// Why a release does not meet a host's attestation policy.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Doubt {
-    /// One of the two files is not what the source says.
+    /// A trusted builder produced a different binary, so one of the two does not match the source.
     #[error(
         "{builder} built a different binary from the same source; investigate the mismatch before running this release"
     )]
@@ -135,7 +137,7 @@ fn listed(names: &BTreeSet<String>) -> String {
 }
 
 impl Build<'_> {
-    /// What the builder signs, as `Certificate::signed` takes it.
+    /// Returns the payload that the builder signs and passes to `Certificate::signed`.
     pub fn statement(&self) -> serde_json::Result<Vec<u8>> {
         let provenance = Provenance {
             build_definition: BuildDefinition {
@@ -158,7 +160,8 @@ impl Build<'_> {
 }
 
 impl Builders {
-    /// Whether as many of them as are needed built this very file, from the same source.
+    /// Checks that enough trusted builders built `file` from the same source. A single trusted
+    /// certificate for a different file fails the check.
     pub fn judge(&self, certificates: &[Certificate], file: &Digest) -> Result<Certified, Doubt> {
         let (mut keys, mut names) = (BTreeSet::new(), BTreeSet::new());
         let mut by_source: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
@@ -172,7 +175,7 @@ impl Builders {
             if !is_of_it {
                 return Err(Doubt::Disputed { builder });
             }
-            // Neither a key nor a builder counts twice.
+            // Count each key and each builder only once.
             if !keys.contains(key) && names.insert(builder.clone()) {
                 keys.insert(key);
                 by_source.entry(source).or_default().insert(builder);

@@ -1,6 +1,8 @@
-//! Build certificates: a builder signs that this very file came out when it built a release from its source. Each is an
-//! in-toto statement (v1) with SLSA provenance (v1) in a DSSE envelope (v1), as build services write them. Whose keys
-//! count is each host's own to say.
+//! Build certificates, in which a builder attests that building a release from source produced a
+//! given file.
+//!
+//! A certificate is an in-toto statement (v1) with SLSA provenance (v1) in a DSSE envelope (v1),
+//! the format that build services produce. Each host configures the keys that it trusts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +20,8 @@ use crate::base::digest::Digest;
 const PAYLOAD: &str = "application/vnd.in-toto+json";
 const STATEMENT: &str = "https://in-toto.io/Statement/v1";
 
-/// DSSE envelope: the payload is signed as it stands there, and read only afterwards.
+/// A DSSE envelope. The signature covers the payload's exact bytes, and is verified before the
+/// payload is trusted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Certificate {
@@ -29,17 +32,18 @@ pub struct Certificate {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Signature {
-    /// A hint, which is not followed.
+    /// An unauthenticated hint, which is ignored.
     #[serde(default)]
     keyid: String,
     sig: String,
 }
 
-/// What a statement says of its subjects.
+/// The claim that an in-toto statement makes about its subjects.
 pub(super) trait Predicate: Serialize + DeserializeOwned {
     const TYPE: &'static str;
 }
 
+/// An in-toto statement.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Statement<P> {
@@ -50,6 +54,7 @@ pub(super) struct Statement<P> {
     pub predicate: P,
 }
 
+/// An in-toto resource descriptor.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Resource {
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -60,20 +65,20 @@ pub(super) struct Resource {
     pub digest: BTreeMap<String, String>,
 }
 
-/// What is signed of a payload: DSSE's pre-authentication encoding.
+/// Returns DSSE's pre-authentication encoding of `payload`, which is what gets signed.
 pub fn encoded(payload: &[u8]) -> Vec<u8> {
     let head = format!("DSSEv1 {} {PAYLOAD} {} ", PAYLOAD.len(), payload.len());
     [head.as_bytes(), payload].concat()
 }
 
-/// Both alphabets are allowed.
+/// Decodes base64. DSSE allows both the standard and the URL-safe alphabet.
 fn decoded(text: &str) -> Option<Vec<u8>> {
     let decoded = STANDARD.decode(text);
     decoded.or_else(|_| URL_SAFE.decode(text)).ok()
 }
 
 impl Certificate {
-    /// `signature`: over `encoded(payload)`.
+    /// Creates an envelope. `signature` must cover `pre_auth_encoding(payload)`.
     pub fn signed(payload: &[u8], signature: &[u8]) -> Self {
         Self {
             payload_type: PAYLOAD.to_owned(),
@@ -85,7 +90,7 @@ impl Certificate {
         }
     }
 
-    /// Whether it says anything of this file, whoever signed it.
+    /// Returns whether `file` is a subject of the statement. Does not verify the signature.
     pub fn is_of(&self, file: &Digest) -> bool {
         #[derive(Deserialize)]
         struct Any {
@@ -96,7 +101,7 @@ impl Certificate {
         any.is_ok_and(|Any { subject }| is_one(&subject, file))
     }
 
-    /// What it says, if one of these keys signed it, and which.
+    /// Returns the signing key and the statement, if one of `keys` signed it.
     pub(super) fn opened<'a, P: Predicate>(
         &self,
         keys: &'a BTreeSet<Vec<u8>>,
@@ -116,7 +121,7 @@ impl Certificate {
     }
 }
 
-/// Whether this key signed that: Ed25519 or ECDSA on P-256.
+/// Returns whether `signature` is a valid Ed25519 or ECDSA P-256 signature of `message` by `key`.
 pub fn is_by(key: &[u8], message: &[u8], signature: &[u8]) -> bool {
     let algorithms: [&'static dyn VerificationAlgorithm; 2] = [&ED25519, &ECDSA_P256_SHA256_ASN1];
     algorithms.into_iter().any(|algorithm| {
@@ -144,12 +149,13 @@ impl<P: Predicate> Statement<P> {
         }
     }
 
-    /// As it is signed.
+    /// Serializes the statement into the payload to sign.
     pub(super) fn written(&self) -> serde_json::Result<Vec<u8>> {
         serde_json::to_vec(self)
     }
 
-    /// `None`: a statement of another kind, or one that others may read otherwise.
+    /// Parses a payload. Returns `None` for another type of statement, or for JSON that other
+    /// parsers could read differently.
     fn read(payload: &[u8]) -> Option<Self> {
         serde_json::from_slice::<Exact>(payload).ok()?;
         let statement: Self = serde_json::from_slice(payload).ok()?;

@@ -1,4 +1,5 @@
-//! What a host asks of a release beyond its signature: builders, a trusted execution environment, a rebuild of its own.
+//! A host's requirements for a release beyond its signature: build certificates, an attested
+//! trusted execution environment (TEE), or a local rebuild.
 
 use std::collections::BTreeSet;
 
@@ -10,14 +11,16 @@ use crate::base::digest::Digest;
 #[derive(Debug, Default)]
 pub struct Demands {
     pub builders: Option<Builders>,
-    /// Public keys, as X.509 writes them.
+    /// The public keys of the trusted TEE verifiers, in X.509 encoding.
     pub verifiers: BTreeSet<Vec<u8>>,
-    /// The programs that this host's operators built themselves. `None`: that is not asked for.
+    /// The digests of binaries that this host's operators rebuilt themselves. `None` if no rebuild
+    /// is required.
     pub rebuilt: Option<BTreeSet<Digest>>,
 }
 
 impl Demands {
-    /// The builders whose certificates count for this program.
+    /// Checks the binary with digest `program` against every requirement, and returns the builders
+    /// that certified it.
     pub fn judge(&self, manifest: &Manifest, program: &Digest) -> Result<BTreeSet<String>, Doubt> {
         let provenance = manifest.provenance.as_ref();
         if provenance.is_some_and(|said| !said.is_of(&manifest.product, program)) {

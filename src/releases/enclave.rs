@@ -1,6 +1,9 @@
-//! Evidence that a release was built in a trusted execution environment (TEE), where not even the machine's owner reads
-//! or changes what happens. Makers of such hardware sign evidence in forms of their own; whoever verified it says so in an
-//! in-toto statement with a SCAI report (v0.3), signed like a build certificate. Each host names whose word counts.
+//! Attestations that a release was built in a trusted execution environment (TEE), which even the
+//! machine's owner cannot inspect or alter.
+//!
+//! Each hardware vendor signs evidence in its own format, so hosts do not check it directly. A
+//! verifier checks it and issues an in-toto statement with a SCAI report (v0.3), signed like a
+//! build certificate. Each host configures the verifiers that it trusts.
 
 use std::collections::BTreeSet;
 
@@ -30,18 +33,18 @@ impl Predicate for Report {
     const TYPE: &'static str = "https://in-toto.io/attestation/scai/v0.3";
 }
 
-/// Who verified which evidence of a build.
+/// A verifier's claim that it checked the TEE evidence for the build of `file`.
 #[derive(Debug, Clone)]
 pub struct Verified<'a> {
     pub file: Digest,
-    /// A URI that names the verifier.
+    /// A URI that identifies the verifier.
     pub verifier: &'a str,
-    /// What the hardware signed, so that others can verify it again.
+    /// The digest of the evidence that the hardware signed, so that others can verify it again.
     pub evidence: Digest,
 }
 
 impl Verified<'_> {
-    /// What the verifier signs, as `Certificate::signed` takes it.
+    /// Returns the payload that the verifier signs and passes to `Certificate::signed`.
     pub fn statement(&self) -> serde_json::Result<Vec<u8>> {
         let resource = |name, uri, digest| Resource { name, uri, digest };
         let evidence = [("sha256".to_owned(), self.evidence.to_string())].into();
@@ -56,7 +59,8 @@ impl Verified<'_> {
     }
 }
 
-/// Whether one of these verifiers says so of this very file, and names the evidence.
+/// Checks that one of `verifiers` attests that `file` was built in a TEE and identifies the
+/// evidence. Passes if no verifiers are configured.
 pub fn judge(
     verifiers: &BTreeSet<Vec<u8>>,
     certificates: &[Certificate],

@@ -1,14 +1,15 @@
-//! Signed JSON must mean the same to every reader: no key twice in an object, and no number that some readers round.
+//! Rejects ambiguous JSON. Signed JSON must mean the same to every parser, so it may not contain
+//! duplicate keys or numbers that some parsers round.
 
 use std::collections::BTreeSet;
 use std::fmt;
 
 use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 
-/// Up to there every whole number has a floating-point number of its own.
+/// Every integer up to this value is exactly representable as an `f64`.
 const EXACT_MAX: u64 = 1 << 53;
 
-/// Any JSON that is so; nothing of it is kept.
+/// Deserializes successfully from any unambiguous JSON, and discards the content.
 pub struct Exact;
 
 impl<'de> Deserialize<'de> for Exact {
@@ -85,7 +86,7 @@ fn what_two_readers_would_read_differently_is_refused() {
     for bad in [
         r#"{"a": 1, "a": 1}"#,
         r#"[{"x": {"a": 1, "b": 2, "a": 3}}]"#,
-        // One key, written in two ways.
+        // The same key in two spellings.
         r#"{"a": 1, "\u0061": 2}"#,
         "9007199254740993",
         "-9007199254740993",

@@ -1,5 +1,8 @@
-//! What whoever signs a release says of its file. It stands beside the file's digest in the signed targets of the
-//! repository, as the target's `custom` object (TUF 1.0, section 4.5), so nobody can pair it with another file.
+//! The manifest, in which a publisher describes a release.
+//!
+//! It is stored as the `custom` object of the release's TUF target (TUF 1.0, section 4.5). One
+//! signature therefore covers both the manifest and the file's digest, and the manifest cannot be
+//! paired with another file.
 
 use semver::Version;
 use serde::{Deserialize, Serialize};
@@ -9,7 +12,7 @@ use super::certificate::Certificate;
 use super::provenance::Provenance;
 use crate::base::digest::Digest;
 
-/// The fields that this program understands.
+/// The fields that this build understands.
 const KNOWN: [&str; 16] = [
     "product",
     "version",
@@ -33,49 +36,53 @@ const KNOWN: [&str; 16] = [
 pub struct Manifest {
     pub product: String,
     pub version: Version,
-    /// Machine and system, as in `x86_64-linux`.
+    /// The architecture and operating system, such as `x86_64-linux`.
     pub platform: String,
-    /// The SHA-256 of the program, where the file is an archive in which it lies.
+    /// The SHA-256 of the binary, if the target file is an archive that contains it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub program: Option<Digest>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub provenance: Option<Provenance>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub notes: Option<String>,
-    /// The oldest version in whose place it can be put.
+    /// The oldest version that can be upgraded directly to this release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub upgrades_from: Option<Version>,
-    /// It changes the form of the database's data, so that no older version can read them.
+    /// The release changes the data format, so that older versions cannot read the data.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub back_up_data: bool,
-    /// It must never run beside an older version.
+    /// The release must never run at the same time as an older version.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub hard_fork: bool,
-    /// It changes the data for good: without a copy of them, nothing goes back once a node has started it.
+    /// The release changes the data permanently. Without a data-directory copy, no rollback is
+    /// possible once a node has started it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub irreversible: bool,
-    /// Why it must not be rolled any more.
+    /// If set, the release is revoked for this reason.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revoked: Option<String>,
-    /// The release that is rolled in its place. Where it runs it may stay.
+    /// The release to roll instead of this one. Nodes that already run this one may keep it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub superseded_by: Option<Version>,
-    /// Only clusters of this cohort roll it by themselves.
+    /// Only clusters in this cohort roll the release automatically.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cohort: Option<String>,
-    /// Advice: no cluster rolls it by itself before this time (RFC 3339).
+    /// Clusters do not roll the release automatically before this time (RFC 3339).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub not_before: Option<String>,
-    /// Of those who built the same file from its source, and of those who verified where.
+    /// Certificates from builders that reproduced the file, and from verifiers of the build
+    /// environment.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub certificates: Vec<Certificate>,
-    /// Fields without which nobody may judge the release: who does not know one leaves it alone.
+    /// The fields that a reader must understand. A reader that does not know one of them rejects
+    /// the release.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub critical: Vec<String>,
 }
 
 impl Manifest {
-    /// Signed anew: what makes a release dangerous was said once, and stays.
+    /// Merges in the previous manifest when a release is signed again, so that warnings such as
+    /// `irreversible` or `revoked` are not lost by omission.
     pub fn beside(self, before: &Self) -> Self {
         let mut critical = self.critical;
         let known = before.critical.iter().filter(|name| *name != "program");
@@ -101,6 +108,8 @@ impl Manifest {
         }
     }
 
+    /// Parses a target's `custom` object. Unknown fields are ignored unless they are listed as
+    /// critical.
     pub fn read(custom: Value) -> Result<Self, String> {
         let manifest: Self = serde_json::from_value(custom).map_err(|error| error.to_string())?;
         let unknown = |name: &&String| !KNOWN.contains(&name.as_str());

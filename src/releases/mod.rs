@@ -1,5 +1,11 @@
-//! Releases that somebody signed: what is said of them, and the repository from which the cluster takes them. Whether
-//! the signatures hold is found out on each host.
+//! The data types of signed releases.
+//!
+//! A release is published in a TUF `repository` with a `manifest` that describes it. A host can
+//! also require attestations of how it was built: certificates from independent `builders`, or
+//! proof of a trusted execution environment (`enclave`). Releases that failed or were revoked go
+//! into `quarantine`.
+//!
+//! Each host verifies the repository's signatures itself, in `agent::trust`.
 
 pub mod builders;
 pub mod certificate;

@@ -1,4 +1,5 @@
-//! What a release was built from, and the id that follows from that and from the program that came out.
+//! A release's provenance: what it was built from, and the release ID derived from that and from
+//! the binary.
 
 use std::collections::BTreeMap;
 
@@ -41,7 +42,7 @@ impl Provenance {
         }
     }
 
-    /// Whether its id is the one that follows for this program.
+    /// Returns whether `id` is the correct release ID for this product and binary.
     pub fn is_of(&self, product: &str, program: &Digest) -> bool {
         let Self {
             id,

@@ -1,4 +1,5 @@
-//! Releases that no plan brings to a node, by the digest of their program.
+//! Quarantined releases, which no plan may install. They are identified by the digest of their
+//! binary.
 
 use std::fmt;
 
@@ -12,25 +13,22 @@ pub struct Quarantine {
     pub sha256: Digest,
     pub version: String,
     pub cause: Cause,
-    /// In the words of whoever or whatever put it here.
+    /// The explanation from the operator, the publisher or the failed plan.
     pub reason: String,
     pub since_wall_ms: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Cause {
-    /// It never got healthy on a node of this plan.
-    Failed {
-        plan: PlanId,
-    },
-    /// By whoever signed it. Nobody here lifts that.
+    /// The release never became healthy on a node of this plan.
+    Failed { plan: PlanId },
+    /// The publisher revoked the release. An operator cannot lift this.
     Revoked,
-    Person {
-        name: String,
-    },
+    /// An operator quarantined the release.
+    Person { name: String },
 }
 
-/// What whoever signed a release says of it later.
+/// A publisher's withdrawal of a signed release.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Revocation {
     pub version: String,
@@ -43,7 +41,7 @@ impl Quarantine {
     }
 }
 
-/// Why it is not rolled.
+/// Formats the reason for the quarantine.
 impl fmt::Display for Quarantine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let reason = &self.reason;

@@ -1,5 +1,8 @@
-//! The release repository that the cluster takes its releases from: the root that an administrator pinned, and the
-//! newest metadata as it was sent. Every host checks all of it for itself; here only versions are compared.
+//! The replicated record of the cluster's release repository, which uses The Update Framework
+//! (TUF).
+//!
+//! It holds the root that an administrator pinned and the newest metadata, byte for byte. The state
+//! machine only compares metadata versions. Each host verifies the signatures itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,56 +13,61 @@ use crate::base::digest::Digest;
 use crate::plans::spec::Release;
 use crate::plans::window::Window;
 
-/// Whose `metadata/` and `targets/` lie below `url`.
+/// A trusted repository, with `metadata/` and `targets/` below `url`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Repository {
     pub url: String,
-    /// Its other products are not for this cluster.
+    /// The product that this cluster runs. Other products in the repository are ignored.
     pub product: String,
-    /// The root that was pinned, as it was given.
+    /// The pinned root metadata, exactly as it was submitted.
     pub root: String,
     pub metadata: Metadata,
-    /// Within it the newest release is rolled by itself; `None`: only when somebody types it.
+    /// The window in which the newest release is rolled automatically. `None` disables automatic
+    /// rolls.
     pub window: Option<Window>,
-    /// This cluster rolls releases of these by itself, too.
+    /// The cohorts whose releases this cluster also rolls automatically.
     #[serde(default)]
     pub cohorts: BTreeSet<String>,
 }
 
-/// All that leads from a root to the releases.
+/// The signed metadata that links the root to the releases, and a summary of its contents.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Metadata {
-    /// As they were sent, by name.
+    /// The metadata files by name, exactly as they were received.
     pub files: BTreeMap<String, String>,
     pub versions: Versions,
-    /// The releases that it revokes, by their digest.
+    /// The revoked releases, by digest.
     pub revoked: BTreeMap<Digest, Revocation>,
-    /// Those of which a builder got another file, by the keys of the host that read it.
+    /// The releases for which a builder produced a different binary, according to the builder keys
+    /// of the host that read the metadata.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub disputed: BTreeMap<Digest, Dispute>,
-    /// What is meant for everybody, for the hosts' platform: the newest, and after it what older clusters need before.
+    /// The generally available releases for the hosts' platform: the newest first, then the
+    /// intermediate ones that older clusters need.
     #[serde(default)]
     pub offers: Vec<Release>,
-    /// What is advised for some of these, where they are rolled by themselves.
+    /// The signer's advice on rolling some of the offered releases automatically.
     #[serde(default)]
     pub advice: BTreeMap<Digest, Advice>,
 }
 
+/// A release for which `builder` produced a different binary from the same source.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Dispute {
     pub version: String,
     pub builder: String,
 }
 
-/// Of whoever signed a release. Who types its version need not follow it.
+/// A signer's restrictions on automatic rolls of a release. They do not bind an operator who
+/// requests the version explicitly.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Advice {
-    /// It is for clusters of this cohort.
+    /// Limits the release to clusters in this cohort.
     pub cohort: Option<String>,
     pub not_before_wall_ms: Option<u64>,
 }
 
-/// Each role counts its own up.
+/// The metadata version of each TUF role. They increase independently.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Versions {
     pub root: u64,
@@ -69,7 +77,7 @@ pub struct Versions {
 }
 
 impl Repository {
-    /// What this cluster rolls by itself, the newest first.
+    /// Returns the releases that this cluster may roll automatically, newest first.
     pub fn offers(&self) -> impl Iterator<Item = &Release> {
         self.metadata.offers.iter().filter(|release| {
             let cohort = self.advice(release).and_then(|of_it| of_it.cohort.as_ref());
@@ -83,8 +91,11 @@ impl Repository {
 }
 
 impl Versions {
-    /// None of them is older. With a newer root the others begin anew: whoever stole the keys that it replaces may have
-    /// counted up as far as the numbers go (TUF 1.0, section 5.3.11). Each host still compares where the keys are the same.
+    /// Returns whether these versions may replace `known`, which requires that none is older.
+    ///
+    /// A newer root resets the other versions, because an attacker with the replaced keys may have
+    /// raised them to the maximum (TUF 1.0, section 5.3.11). Each host still compares the versions
+    /// of roles whose keys are unchanged.
     pub const fn follows(&self, known: &Self) -> bool {
         let same_root = self.root == known.root
             && self.timestamp >= known.timestamp
@@ -95,6 +106,7 @@ impl Versions {
 }
 
 impl Metadata {
+    /// Returns the approximate size in bytes.
     pub fn size(&self) -> usize {
         let files = self.files.iter();
         let files: usize = files.map(|(name, text)| name.len() + text.len()).sum();

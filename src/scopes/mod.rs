@@ -1,4 +1,5 @@
-//! Groups of nodes that are rolled on their own, and whose yes that takes.
+//! Scopes: named groups of nodes that are rolled independently, each with its own approvers and
+//! rollback preference.
 
 use std::collections::BTreeSet;
 
@@ -10,12 +11,13 @@ use crate::base::ids::NodeName;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Scope {
-    /// As nodes are named.
+    /// Has the same syntax as a node name.
     pub name: NodeName,
     pub nodes: BTreeSet<NodeName>,
-    /// Ids of tokens. Each of them must say yes, and nobody else can; empty: the cluster's own rule is enough.
+    /// The IDs of the tokens that must all approve a plan for these nodes. No other token can
+    /// substitute. If empty, only the cluster's approval rule applies.
     pub approvers: BTreeSet<String>,
-    /// `None`: as each plan says.
+    /// Overrides the plan's strategy. If `None`, each plan decides.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rollback: Option<RollbackPreference>,
 }

@@ -1,5 +1,9 @@
-//! Maintenance snapshots: what the cluster's records were at one place of its log. A majority of the members found the
-//! same digest there, each for itself. (Raft's own are called images.)
+//! State snapshots, which prove that a majority of the members held the same operator-managed state
+//! at one Raft log index. They are unrelated to Raft snapshots.
+//!
+//! While a write fence blocks changes, each member hashes its own state and signs the digest. The
+//! snapshot is committed when a majority agrees. This module defines the types, and
+//! `machine::snapshots` implements the protocol.
 
 use std::collections::BTreeMap;
 
@@ -13,34 +17,36 @@ use crate::releases::certificate::is_by;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Snapshot {
     pub id: SnapshotId,
-    /// Which ends with it. They grow.
+    /// The snapshot epoch that this snapshot ends. Snapshot epochs only increase.
     pub epoch: u64,
     pub proposer: String,
-    /// In which it was proposed; it does not outlive it.
+    /// The identity epoch in which the snapshot was proposed. It cannot complete in a later one.
     #[serde(default)]
     pub identity_epoch: u64,
-    /// What the records must be; `None`: whatever they are.
+    /// The digest that the state must have. `None` accepts any.
     pub expected: Option<Digest>,
     pub proposed_wall_ms: u64,
     pub ended_wall_ms: Option<u64>,
-    /// What the members found.
+    /// The digest that each member reported.
     pub found: BTreeMap<NodeName, Digest>,
-    /// Of those who answered behind the fence. They go into the journal when it ends.
+    /// The signatures of the members that responded during the fence. They are written to the
+    /// journal when the snapshot ends.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub signatures: BTreeMap<NodeName, Signed>,
     pub status: Status,
-    /// Nodes whose databases make a backup first, and what each called it.
+    /// The nodes that must take a database backup first, with the backup's name once it exists.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub backups: BTreeMap<NodeName, Option<String>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Status {
-    /// For the end of a plan, or of the snapshot before it.
+    /// Waiting for a plan or an earlier snapshot to end.
     Waiting {
         until_run_ms: u64,
     },
-    /// Nobody changes a record until it ends, and the members look at them as they were at this entry.
+    /// Writes to the operator-managed state are blocked, and members hash it as of log entry
+    /// `index`.
     Fenced {
         index: u64,
         until_run_ms: u64,
@@ -48,9 +54,10 @@ pub enum Status {
     Committed {
         index: u64,
         digest: Digest,
-        /// The journal's last hash at its end: with it every record before is proven.
+        /// The journal's chain hash when the snapshot ended, which proves every earlier journal
+        /// record.
         chain: Digest,
-        /// The entry of that last record.
+        /// The log index of the journal record with that hash.
         #[serde(default)]
         journal: u64,
     },
@@ -59,10 +66,11 @@ pub enum Status {
     },
 }
 
-/// A member's signature of a [`statement`].
+/// A member's signature of a `statement`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Signed {
-    /// X.509 `SubjectPublicKeyInfo`, DER. Its SHA-256 is what the member is known by since it joined.
+    /// A DER-encoded X.509 `SubjectPublicKeyInfo`. Its SHA-256 has identified the member since it
+    /// joined.
     pub key: Base64,
     pub signature: Base64,
 }
@@ -74,7 +82,7 @@ impl Signed {
     }
 }
 
-/// What a member signs.
+/// Returns the text that a member signs. `records` is the digest of its state.
 pub fn statement(cluster: &str, snapshot: SnapshotId, epoch: u64, records: &Digest) -> String {
     format!(
         "aegis-updates: I hold these records\ncluster {cluster}\nsnapshot {snapshot}\nepoch {epoch}\nsha256 {records}\n"
@@ -90,6 +98,7 @@ impl Snapshot {
         matches!(self.status, Status::Fenced { .. })
     }
 
+    /// Returns the nodes whose database backup is still missing.
     pub fn without_backup(&self) -> impl Iterator<Item = &NodeName> {
         let missing = self.backups.iter().filter(|(_, backup)| backup.is_none());
         missing.map(|(node, _)| node)
@@ -99,7 +108,7 @@ impl Snapshot {
         self.is_open() && self.backups.get(node) == Some(&None)
     }
 
-    /// Members that hold other records than the majority does.
+    /// Returns the members whose digest differs from the committed one.
     pub fn differ(&self) -> impl Iterator<Item = &NodeName> {
         let digest = match &self.status {
             Status::Committed { digest, .. } => Some(digest),

@@ -1,4 +1,4 @@
-//! What people read who ask why nothing happens. Each test has the name of a night on which the answer was useless.
+//! Tests of the explanations and suggested commands that `explain` gives an operator.
 
 use super::table::{Table, name};
 use crate::base::digest::Digest;
@@ -17,7 +17,7 @@ fn said(table: &Table) -> Vec<Wait> {
 
 fn only(table: &Table) -> Wait {
     let waits = said(table);
-    let [wait] = waits.try_into().expect("one thing is said");
+    let [wait] = waits.try_into().expect("exactly one wait");
     wait
 }
 
@@ -37,19 +37,18 @@ fn runs(table: &mut Table, number: u64, version: &str, digest: &[u8]) {
     let database = &mut table.node(number).database;
     (database.digest, database.installed) = (Some(digest), Some(digest));
     let Heard::Lately { sample, .. } = &mut table.host(number).heard else {
-        panic!("it is heard");
+        panic!("the host should have a recent sample");
     };
     let sample = std::sync::Arc::make_mut(sample);
     (sample.version, sample.digest) = (Some(version.to_owned()), Some(digest));
 }
 
-/// Three gates were shown, and all of them meant that another node was first.
+/// The checks that block the next node all mean only that another node is in progress.
 #[test]
 fn explain_running_names_the_node_at_work_and_no_gate() {
     assert_eq!(only(&at_work(Step::Restarting)).detail, "n2 is restarting");
 }
 
-/// "The binary is being staged", for two minutes, of a host whose daemon was dead.
 #[test]
 fn explain_silent_says_since_when_and_what_follows() {
     let mut table = at_work(Step::Draining);
@@ -60,7 +59,7 @@ fn explain_silent_says_since_when_and_what_follows() {
     assert!(commands(&wait).contains(&"aegis-updates cluster remove n2"));
 }
 
-/// It was always offered. Of three, two are too few to take another from, and the roll waited on.
+/// In a three-node cluster, the two remaining nodes have none to spare, so skipping would not help.
 #[test]
 fn a_silent_node_is_offered_to_be_skipped_where_that_is_enough() {
     for (nodes, is_enough) in [(3, false), (5, true)] {
@@ -76,7 +75,6 @@ fn a_silent_node_is_offered_to_be_skipped_where_that_is_enough() {
     }
 }
 
-/// "In Verifying", of a database that answered 503 all the time.
 #[test]
 fn explain_sick_has_the_last_answer_and_when_it_goes_back() {
     let mut table = at_work(Step::Verifying);
@@ -97,7 +95,6 @@ fn explain_sick_has_the_last_answer_and_when_it_goes_back() {
     );
 }
 
-/// It had not begun, and all that was said of it was that it was next.
 #[test]
 fn explain_silent_also_of_the_node_that_is_next() {
     let mut table = Table::of(3);
@@ -111,13 +108,12 @@ fn explain_silent_also_of_the_node_that_is_next() {
 
 fn answers(table: &mut Table, number: u64, unwell: &str) {
     let Heard::Lately { sample, .. } = &mut table.host(number).heard else {
-        panic!("it is heard");
+        panic!("the host should have a recent sample");
     };
     let sample = std::sync::Arc::make_mut(sample);
     sample.remarks.unwell = Some(unwell.to_owned());
 }
 
-/// `healthy no`, and nothing more anywhere.
 #[test]
 fn why_unhealthy_is_said_with_since_when() {
     let mut table = Table::of(3);
@@ -130,7 +126,6 @@ fn why_unhealthy_is_said_with_since_when() {
     assert_eq!(wait.for_ms, Some(90_000));
 }
 
-/// "It waits for nothing", while two versions ran.
 #[test]
 fn mixed_after_rollback_offers_the_way_back_and_the_way_on() {
     let mut table = Table::of(3);
@@ -146,7 +141,7 @@ fn mixed_after_rollback_offers_the_way_back_and_the_way_on() {
     assert_eq!(commands(&wait), both);
 }
 
-/// `resume` was offered, did nothing, and went on being offered; nothing said that the host was back.
+/// While a host is unreachable, resuming would have no effect.
 #[test]
 fn resume_in_vain_is_offered_only_when_it_helps() {
     let mut table = Table::of(3);
@@ -164,7 +159,8 @@ fn resume_in_vain_is_offered_only_when_it_helps() {
     assert!(commands(&only(&table)).contains(&resume));
 }
 
-/// A host that was merely silent was called off, woke, and restarted its database beside another that was down.
+/// An unreachable host may still be running. If it were declared off, it could restart its database
+/// while another is down.
 #[test]
 fn host_is_off_is_suggested_to_nobody() {
     let mut table = at_work(Step::Restarting);
@@ -175,7 +171,7 @@ fn host_is_off_is_suggested_to_nobody() {
     assert!(all.all(|command| !command.contains("is-off")), "{waits:?}");
 }
 
-/// In a plan that leads back `--forward` went to the old version.
+/// In a rollback plan, `--forward` would misleadingly mean the old version.
 #[test]
 fn resume_forward_is_no_word_of_a_plan_that_leads_back() {
     let mut table = Table::of(3);
@@ -197,7 +193,7 @@ fn resume_forward_is_no_word_of_a_plan_that_leads_back() {
     assert_eq!(commands(&wait), ["aegis-updates plan resume p-1"]);
 }
 
-/// The most pressing comes first, and a leader that has just begun calls nobody silent.
+/// A new leader has no samples yet, and must not report every host as unreachable.
 #[test]
 fn a_young_leader_calls_nobody_silent() {
     let mut table = Table::of(3);

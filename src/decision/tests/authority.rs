@@ -1,4 +1,5 @@
-//! The CA's replacement goes on when every member was heard to have done its part, whatever plans do meanwhile.
+//! Tests that a CA rotation advances once every member has completed the phase, regardless of
+//! active plans.
 
 use super::table::{Table, name};
 use crate::base::digest::Digest;

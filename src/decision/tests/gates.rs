@@ -1,4 +1,5 @@
-//! Each gate of an update and of a rollback: open, then shut by the one thing that shuts it.
+//! Tests that each safety check (gate) of an update or a rollback blocks a grant under its own
+//! condition.
 
 use super::table::{Table, name};
 use crate::base::duration::Millis;
@@ -10,7 +11,7 @@ use crate::plans::progress::Status;
 #[test]
 fn in_a_cluster_that_is_well_the_first_follower_is_taken_on_what_was_heard() {
     let Some(Command::Grant(grant)) = Table::of(3).decide().proposal else {
-        panic!("nothing was taken");
+        panic!("expected a grant");
     };
     assert_eq!((grant.node, grant.purpose), (name(2), Purpose::Update));
     let heard: Vec<_> = grant
@@ -110,7 +111,7 @@ fn unhealthy_nodes_of_the_plan_do_not_wait_for_one_another() {
     assert_eq!(table.granted().as_deref(), Some("n2"));
     table.plan().nodes.remove(&name(5));
     assert_eq!(table.waits(), ["gate_outsiders"]);
-    // A healthy one does wait for them.
+    // A healthy node does wait for an unhealthy one.
     let mut table = Table::of(5);
     table.sicken(5, 0);
     table.update([5]);
@@ -156,7 +157,7 @@ fn taking_an_unhealthy_node_back_waits_for_the_quorum_alone() {
     table.give_slot(3);
     table.lag(3);
     let Some(Command::Grant(grant)) = table.decide().proposal else {
-        panic!("the sick node was not taken");
+        panic!("expected a grant for the unhealthy node");
     };
     assert_eq!(
         (grant.node, grant.purpose),
@@ -167,12 +168,12 @@ fn taking_an_unhealthy_node_back_waits_for_the_quorum_alone() {
     assert_eq!(
         waits,
         ["gate_quorum", "gate_quorum", "gate_databases"],
-        "the last is n3's"
+        "the last wait belongs to n3"
     );
 }
 
-/// Found by seed 13049: each of two healthy slot holders was rolled back, anew every five seconds, and neither begin
-/// was granted while the other held its slot; with no grant made anew their hosts give theirs back.
+/// Two healthy nodes that hold slots block each other's drain permits. If the leader kept renewing
+/// their rollback grants, they would deadlock. Without new grants, their hosts return the slots.
 #[test]
 fn a_healthy_slot_holder_is_taken_back_when_its_begin_would_be_granted() {
     let mut table = Table::of(3);

@@ -1,4 +1,5 @@
-//! Nodes that the leader gives up: a host that answers but not what it was told, a node that stays ill.
+//! Tests of how the leader handles nodes that miss a deadline, stay unhealthy or become
+//! unreachable.
 
 use super::table::{Table, name};
 use crate::base::digest::Digest;
@@ -15,7 +16,7 @@ use crate::plans::plan::{Direction, Status as Plan};
 use crate::plans::progress::{Status, Step};
 use crate::plans::spec::Binary;
 
-/// Whom the leader fails, and as what.
+/// Returns the node that the leader proposes to fail, and the failure class.
 fn failed(table: &Table) -> Option<(String, Class)> {
     match table.decide().proposal {
         Some(Command::FailNode(FailNode { node, class, .. })) => Some((node.to_string(), class)),
@@ -23,11 +24,12 @@ fn failed(table: &Table) -> Option<(String, Class)> {
     }
 }
 
-/// `n2` was taken, and now stands there, its host having been told so.
+/// Returns a cluster in which `n2` has this status and a matching intent that its host has not
+/// completed.
 fn told(status: Status) -> Table {
     let mut table = Table::of(3);
     table.plan().strategy.deadlines = deadlines();
-    let granted = table.decide().proposal.expect("a take");
+    let granted = table.decide().proposal.expect("a grant");
     table.commit(granted);
     let goes_back = matches!(status, Status::RollingBack { .. });
     if goes_back {
@@ -60,7 +62,7 @@ fn told(status: Status) -> Table {
     table
 }
 
-/// All of them different, and none a sum of others.
+/// Returns distinct deadlines, none of which is a sum of others, so that a test detects a mix-up.
 fn deadlines() -> Deadlines {
     Deadlines {
         staging: Millis(1_000_001),
@@ -80,7 +82,7 @@ fn deadlines() -> Deadlines {
     }
 }
 
-/// The node's present step began so long ago, to the millisecond.
+/// Sets the time that `n2` has spent in its current step, in milliseconds.
 fn wait(table: &mut Table, spent: u64) {
     table.progress(2).since_run_ms = 0;
     table.state.head.clock.run_ms = spent;
@@ -158,7 +160,7 @@ fn nobody_is_late_who_answered_or_is_silent_or_whose_plan_is_paused() {
     assert_eq!(failed(&paused), None);
 }
 
-/// It keeps the node from being put back for the pause.
+/// Returns a restart permit for `n2`, which keeps a pause from reverting the node.
 fn second(table: &Table) -> Permit {
     Permit {
         generation: table.state.node(&name(2)).expect("a node").generation,
@@ -207,7 +209,7 @@ fn a_host_that_is_cut_off_is_noted_once_and_again_when_it_is_heard() {
     let lost = note(&table, false);
     table.commit(lost);
     assert_eq!(table.decide().proposal, None);
-    // Its turn would come first.
+    // Mark the nodes as updated, or a grant would take priority.
     table.progress(2).status = Status::Updated;
     table.update([1, 3]);
     *table.host(2) = heard;
@@ -216,7 +218,8 @@ fn a_host_that_is_cut_off_is_noted_once_and_again_when_it_is_heard() {
     assert_eq!(table.progress(2).cut_off_since_run_ms, None);
 }
 
-/// The host had ten minutes for the copy, and the leader gave it up long before.
+/// The leader must allow for the data-directory copy, or it would fail a node that is still within
+/// its host's deadline.
 #[test]
 fn a_node_whose_data_are_copied_has_the_time_for_that() {
     let step = Some(Step::Restarting);

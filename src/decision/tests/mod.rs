@@ -1,5 +1,5 @@
-//! What the leader decides, one table a file: `table` sets up a cluster that is well, each test spoils one thing.
-//! How decisions follow each other is the simulation's.
+//! Unit tests of single decisions. `fixture` builds a healthy cluster, and each test changes one
+//! condition. The simulation tests cover sequences of decisions.
 
 mod table;
 

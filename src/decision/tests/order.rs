@@ -1,4 +1,5 @@
-//! Who is next: the unhealthy first, then followers, the leader's node last and only after a handoff.
+//! Tests of node order, leadership transfer and grant renewal. Unhealthy nodes go first, then
+//! followers, and the leader's node goes last after a transfer.
 
 use super::table::{Table, name};
 use crate::base::ids::MemberId;
@@ -65,7 +66,7 @@ fn leadership_goes_to_a_voter_that_is_caught_up_and_done_and_holds_no_slot() {
     let mut table = last();
     table.lag(2);
     assert_eq!(table.decide().handoff, Some(MemberId(3)));
-    // An unhealthy leader's node is due before the others, so some voters are not done yet.
+    // An unhealthy leader's node goes first, so some voters are not updated yet.
     let mut table = Table::of(5);
     table.update([3]);
     table.sicken(1, 0);
@@ -139,7 +140,7 @@ fn a_node_that_never_began_is_not_taken_back() {
 fn a_take_that_can_no_longer_be_begun_is_made_again_when_its_host_is_heard() {
     let granted = |age_ms: u64| {
         let mut table = Table::of(3);
-        let grant = table.decide().proposal.expect("a take");
+        let grant = table.decide().proposal.expect("a grant");
         table.commit(grant);
         table.state.head.clock.run_ms += age_ms;
         table
@@ -177,7 +178,7 @@ fn a_take_that_can_no_longer_be_begun_is_made_again_when_its_host_is_heard() {
 fn a_turned_plan_waits_for_an_update_before_its_boundary_and_takes_back_one_past_it() {
     let at_work = |kind| {
         let mut table = Table::of(3);
-        let grant = table.decide().proposal.expect("a take");
+        let grant = table.decide().proposal.expect("a grant");
         table.commit(grant);
         let generation = table.node(2).generation;
         table.node(2).open = vec![Permit {

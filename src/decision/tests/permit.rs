@@ -1,4 +1,4 @@
-//! Whether a host's permit is appended: what was taken a moment ago may, until one thing is otherwise.
+//! Tests of the checks that the leader repeats when a host requests a permit for a disruptive step.
 
 use super::table::{Table, name};
 use crate::base::limits::CACHE_BARRIER_MAX;
@@ -9,7 +9,7 @@ use crate::machine::refusal::Refusal;
 use crate::plans::gates::Gate;
 use crate::plans::progress::{Status, Step};
 
-/// The drain permit of the node's newest generation.
+/// Checks a drain permit for the node's newest generation.
 fn asked(table: &Table, number: u64) -> Result<(), Refusal> {
     let name = name(number);
     let permit = Permit {
@@ -27,13 +27,13 @@ fn shut(table: &Table, number: u64) -> Option<Gate> {
     }
 }
 
-/// What this table proposes has come to be applied; it takes this node.
+/// Commits the next proposal, and asserts that it is a grant for this node.
 fn granted(mut table: Table, number: u64) -> Table {
-    let proposed = table.decide().proposal.expect("a take");
+    let proposed = table.decide().proposal.expect("a grant");
     table.commit(proposed);
     let name = name(number);
     let node = table.state.node(&name).expect("a node");
-    assert!(node.intent.is_some(), "{number} was not taken");
+    assert!(node.intent.is_some(), "node {number} got no grant");
     table
 }
 
@@ -96,7 +96,10 @@ fn a_stop_waits_for_members_behind_an_invalidation_but_not_for_ever() {
     assert!(!waits(&silent, 7));
     let mut late = behind();
     late.state.head.clock.run_ms += CACHE_BARRIER_MAX.0 + 1;
-    assert!(waits(&late, 7), "a long drain is no wait at the barrier");
+    assert!(
+        waits(&late, 7),
+        "time spent draining must not count against the barrier's timeout"
+    );
     let step = Some(Step::Swapping);
     late.plan().nodes.get_mut(&name(2)).unwrap().status = Status::Updating { step };
     assert!(!waits(&late, 7));

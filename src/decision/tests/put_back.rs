@@ -1,4 +1,4 @@
-//! Who is put back before anything else is decided.
+//! Tests that a node whose work is no longer wanted is reverted before anything else is decided.
 
 use super::table::{PLAN, Table, name};
 use crate::base::ids::NodeName;
@@ -17,7 +17,7 @@ fn a_node_that_is_skipped_while_it_goes_back_is_put_back() {
     table.update([1, 2]);
     table.turn();
     let Some(Command::Grant(grant)) = table.decide().proposal else {
-        panic!("somebody is taken back");
+        panic!("expected a rollback grant");
     };
     let node = grant.node.clone();
     table.commit(Command::Grant(grant));
@@ -33,7 +33,7 @@ fn a_node_that_is_skipped_while_it_goes_back_is_put_back() {
 fn a_node_before_its_boundary_is_put_back_when_its_plan_pauses_or_skips_it() {
     let granted = || {
         let mut table = Table::of(3);
-        let granted = table.decide().proposal.expect("a take");
+        let granted = table.decide().proposal.expect("a grant");
         table.commit(granted);
         assert_eq!(put_back(&table), None);
         table

@@ -1,4 +1,4 @@
-//! When the databases have lost their quorum: counted of the configured, on what is known, for longer than the grace.
+//! Tests of database quorum loss, and of nodes that stay unhealthy or unreachable.
 
 use super::table::{GRACE_MS, Table, name};
 use crate::base::duration::Millis;
@@ -42,7 +42,8 @@ fn a_silent_host_counts_only_once_its_database_was_looked_at_and_does_not_serve(
     }
 }
 
-/// Found by seed 158: a look had found it serving meanwhile, and the loss was counted from when its host fell silent.
+/// The grace period must count from the last successful probe, not from when the host became
+/// unreachable.
 #[test]
 fn a_loss_begins_anew_when_a_look_finds_the_database_serving() {
     let mut table = Table::of(3);

@@ -1,4 +1,5 @@
-//! A cluster in which every gate is open: N nodes, one plan in progress, everything heard a moment ago.
+//! The fixture for decision tests: a cluster in which every safety check passes. All nodes are
+//! healthy and staged, and one plan is in progress.
 
 use std::collections::BTreeSet;
 
@@ -24,7 +25,7 @@ pub const TERM: u64 = 7;
 pub const PLAN: PlanId = PlanId(1);
 pub const GRACE_MS: u64 = 10_000;
 
-/// State and view of one look; `n1` leads.
+/// The inputs of one decision. Nodes are named `n1`, `n2` and so on, and `n1` is the leader.
 pub struct Table {
     pub state: State,
     pub view: ClusterView,
@@ -76,7 +77,7 @@ impl Table {
         decide(&self.state, &self.view)
     }
 
-    /// The leader's own command comes to be applied, a second after the last.
+    /// Applies a command from the leader, one second after the previous entry.
     pub fn commit(&mut self, command: Command) {
         let position = Position {
             index: self.state.head.applied + 1,
@@ -98,7 +99,7 @@ impl Table {
         assert!(outcome.result.is_ok(), "{:?}", outcome.result);
     }
 
-    /// The node that is taken now; `None` when the proposal is something else, or nothing.
+    /// Returns the node that gets the next grant, or `None` if the decision is not a grant.
     pub fn granted(&self) -> Option<String> {
         match self.decide().proposal? {
             Command::Grant(grant) => Some(grant.node.to_string()),
@@ -106,7 +107,7 @@ impl Table {
         }
     }
 
-    /// The codes of what is waited for, in order.
+    /// Asserts that nothing is proposed, and returns the codes of the waits in order.
     pub fn waits(&self) -> Vec<String> {
         let decision = self.decide();
         assert_eq!(decision.proposal, None);
@@ -117,7 +118,7 @@ impl Table {
         self.state
             .plans
             .get_mut(&PLAN)
-            .expect("the table has its plan")
+            .expect("the fixture has a plan")
     }
 
     pub fn progress(&mut self, number: u64) -> &mut Progress {
@@ -127,7 +128,7 @@ impl Table {
 
     pub fn node(&mut self, number: u64) -> &mut Node {
         let found = self.state.nodes.get_mut(&name(number));
-        found.expect("the table has the node")
+        found.expect("the fixture has the node")
     }
 
     pub fn host(&mut self, number: u64) -> &mut Host {
@@ -151,6 +152,7 @@ impl Table {
         };
     }
 
+    /// Marks a voter as not caught up.
     pub fn lag(&mut self, number: u64) {
         self.view.voters.insert(MemberId(number), Voter::default());
     }
@@ -164,7 +166,7 @@ impl Table {
         });
     }
 
-    /// These nodes are done.
+    /// Marks these nodes as updated.
     pub fn update(&mut self, numbers: impl IntoIterator<Item = u64>) {
         for number in numbers {
             self.progress(number).status = progress::Status::Updated;
@@ -172,7 +174,7 @@ impl Table {
         }
     }
 
-    /// The plan goes back.
+    /// Starts a rollback of all nodes.
     pub fn turn(&mut self) {
         self.plan().status = Status::RollingBack;
         self.plan().turn = Some(Turn {

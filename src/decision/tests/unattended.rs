@@ -1,4 +1,5 @@
-//! The newest signed release is rolled by itself: in its hours, once, and only while every node is well.
+//! Tests of automatic rolls and rollbacks. They start only in the update window, only once, and
+//! only while every node is healthy.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +19,7 @@ use crate::releases::repository::{Advice, Dispute, Metadata, Repository};
 /// 18 November 2026, a Wednesday, at 11:06.
 const NOW: u64 = 1_795_000_000_000;
 
-/// 1.2.0 came out after the last plan had ended.
+/// Returns an idle cluster on 1.1.0 whose repository offers 1.2.0.
 fn quiet(window: Option<&str>) -> Table {
     let mut table = Table::of(3);
     table.plan().status = Status::Completed;
@@ -59,7 +60,7 @@ fn begins(table: &Table) -> bool {
 
 #[test]
 fn it_begins_in_its_hours_and_is_tried_once() {
-    assert!(!begins(&quiet(None)), "nobody asked for it");
+    assert!(!begins(&quiet(None)), "automatic rolls are disabled");
     assert!(!begins(&quiet(Some("wed 12:00-13:00"))));
     let mut table = quiet(Some("wed 11:00-12:00"));
     let proposed = table.decide().proposal.unwrap();
@@ -70,10 +71,10 @@ fn it_begins_in_its_hours_and_is_tried_once() {
     assert_eq!(nodes, 3);
     let plan: &mut _ = table.state.plans.get_mut(&id).unwrap();
     plan.status = Status::RolledBack;
-    assert!(!begins(&table), "what came of it is for a person");
+    assert!(!begins(&table), "a release is attempted only once");
 }
 
-/// It was signed for others first, and for a quiet night.
+/// A signer can limit a release to a cohort, or delay it.
 #[test]
 fn what_its_signers_advise_counts_for_what_nobody_types() {
     let mut table = quiet(Some("daily 00:00-00:00"));
@@ -100,7 +101,7 @@ fn what_its_signers_advise_counts_for_what_nobody_types() {
     assert!(begins(&table));
 }
 
-/// 1.2.0 can only be put in place of 1.1.5 and newer.
+/// 1.2.0 can only be installed over 1.1.5 or newer.
 #[test]
 fn an_older_cluster_takes_what_it_needs_before() {
     let mut table = quiet(Some("daily 00:00-00:00"));
@@ -112,7 +113,7 @@ fn an_older_cluster_takes_what_it_needs_before() {
         .metadata
         .offers;
     offers[0].upgrades_from = Some("1.1.5".parse().unwrap());
-    assert!(!begins(&table), "nothing leads there");
+    assert!(!begins(&table), "there is no upgrade path");
     let known = table.state.repositories.get_mut(&()).unwrap();
     known.metadata.offers.push(Release {
         version: "1.1.5".parse().unwrap(),
@@ -151,11 +152,10 @@ fn it_waits_for_nodes_that_are_not_well_and_leaves_a_bad_release_alone() {
         let mut table = quiet(Some("daily 00:00-00:00"));
         assert!(begins(&table));
         spoil(&mut table);
-        assert!(!begins(&table), "spoiled {number}");
+        assert!(!begins(&table), "fault {number}");
     }
 }
 
-/// "Why was it not rolled last night?"
 #[test]
 fn what_will_keep_it_from_being_rolled_is_said_before() {
     let next = |table: &Table| {
@@ -193,7 +193,7 @@ fn who_asks_hears_that_it_is_out() {
     assert!(table.state.plans.contains_key(&PLAN));
 }
 
-/// 1.1.0 runs on all nodes, and was revoked since.
+/// Returns a cluster in which every node runs 1.1.0, which has been revoked.
 fn revoked(window: Option<&str>) -> Table {
     let mut table = quiet(window);
     table.update(1..=3);
@@ -219,14 +219,14 @@ fn revoked(window: Option<&str>) -> Table {
 #[test]
 fn a_revoked_release_is_left_in_those_hours_and_once() {
     let leaves = |table: &Table| matches!(table.decide().proposal, Some(Command::LeaveRevoked(_)));
-    assert!(!leaves(&revoked(None)), "nobody asked for it");
+    assert!(!leaves(&revoked(None)), "automatic rollbacks are disabled");
     assert!(!leaves(&revoked(Some("wed 12:00-13:00"))));
     let mut table = revoked(Some("wed 11:00-12:00"));
     let said = explain(&table.state, &table.view);
     let said = said.iter().find(|wait| wait.code == "revoked").unwrap();
     assert!(said.next.as_ref().unwrap().contains("wed 11:00-12:00"));
     table.silence(2, 5_000);
-    assert!(!leaves(&table), "a node is not heard");
+    assert!(!leaves(&table), "a node is unreachable");
     let mut table = revoked(Some("wed 11:00-12:00"));
     let proposed = table.decide().proposal.unwrap();
     assert!(matches!(proposed, Command::LeaveRevoked(_)), "{proposed:?}");
@@ -237,7 +237,7 @@ fn a_revoked_release_is_left_in_those_hours_and_once() {
     assert!(why.contains("has revoked it"), "{why}");
     let id = back.id;
     table.state.plans.get_mut(&id).unwrap().status = Status::Failed;
-    assert!(!leaves(&table), "what came of it is for a person");
+    assert!(!leaves(&table), "the rollback is attempted only once");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! A plan that takes nobody says why, until when, and what an operator could type.
+//! Tests that a waiting plan reports the reason, the time left and the commands that would help.
 
 use super::table::Table;
 use crate::base::ids::PlanId;
@@ -93,21 +93,24 @@ fn what_one_node_waits_for_is_said_while_another_is_taken() {
     table.progress(4).status = progress::Status::Updating { step: None };
     let decision = table.decide();
     assert!(decision.proposal.is_some());
-    assert_eq!(decision.waits.len(), 1, "n4's host works");
+    assert_eq!(decision.waits.len(), 1, "expected a wait for n4");
     let mut back = Table::of(3);
     back.update([2, 3]);
     back.turn();
     back.sicken(2, 0);
     back.progress(2).since_run_ms = 1;
-    let taken = back.decide().proposal.expect("the sick node is taken");
+    let taken = back
+        .decide()
+        .proposal
+        .expect("a grant for the unhealthy node");
     back.commit(taken);
     back.sicken(3, 0);
     let decision = back.decide();
     assert!(decision.proposal.is_some());
-    assert_eq!(decision.waits.len(), 1, "n2's host works");
+    assert_eq!(decision.waits.len(), 1, "expected a wait for n2");
 }
 
-/// With one daemon silent three gates are shut, and passing one of them let nothing go on.
+/// One unreachable daemon blocks several checks, and overriding only one of them would not help.
 #[test]
 fn passing_a_gate_is_offered_only_where_it_would_help() {
     let node = "n2".parse().expect("a name");
