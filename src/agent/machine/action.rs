@@ -1,5 +1,7 @@
-//! What the host's machine asks for: single effects, in the order to do them. How they are done is the
-//! executor's; when, and what follows, is decided by `advance` alone.
+//! Outputs of the host state machine.
+//!
+//! An `Action` is an instruction to the driver. An `Effect` is one operation on the host, which the
+//! executor performs. Only `advance` decides when an effect runs and what follows it.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,94 +13,105 @@ use crate::fleet::intent::Permit;
 use crate::fleet::observation::Observation;
 use crate::plans::spec::Binary;
 
+/// An instruction to the driver. The driver must perform a list of actions in order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
-    /// The ledger changed: write and fsync it. Nothing after this in the list may happen before.
-    /// At most one in a list, and then the first. None where only answered reports left the ledger.
+    /// Write and fsync the ledger before performing any later action. It appears at most once in a
+    /// list, always first, and is omitted if the only change is that acknowledged reports left the
+    /// outbox.
     Persist,
-    /// Whether this daemon lets the database take traffic: at once, before the next action, and kept until
-    /// told otherwise. What `/ready` answers is this *and* the database's health.
+    /// Allow or forbid client traffic. Takes effect before the next action and lasts until the next
+    /// `SetReady`. `/ready` succeeds only if this is set *and* the database is healthy.
     SetReady(bool),
-    /// Look at the database now instead of at the next interval.
+    /// Probe the database now instead of at the next interval.
     HealthProbe,
-    /// To the log. Said again until `Applied` shows its sequence, so it may be lost.
+    /// Propose a report to the log. It may be lost, because the machine resends it until
+    /// `AppliedState` shows its sequence number.
     Propose(Observation),
-    /// To the leader, who appends it only while its gates hold. May be lost; a newer attempt follows.
+    /// Request a permit (a short lease for a disruptive step). The leader appends it only if its
+    /// safety checks pass. The request may be lost, because a new attempt follows.
     Ask(Permit),
-    /// The one effect in flight on this host. Answered by one `Input::Done` with the same id.
+    /// Run an effect. Only one is in flight on a host, and it ends with one `Input::EffectDone`
+    /// that has the same ID.
     Run { id: u64, act: Effect },
-    /// End the running act with this id soon; it is still answered by its `Done`. An act that cannot be
-    /// ended early simply ends as it would have.
+    /// Ask the running effect to end early. It still ends with an `EffectDone`. An effect that
+    /// cannot be interrupted runs to completion.
     Cancel { id: u64 },
 }
 
-/// A single effect. Every one first looks whether it is done already, and then succeeds.
+/// One operation on the host. Every effect is idempotent: it succeeds if its result is already in
+/// place, so it can safely be repeated after a crash.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Effect {
-    /// Download, verify and probe; the file then lies under its digest.
+    /// Downloads, verifies and probes the binary, and stores it under its digest.
     Stage {
         target: Binary,
-        /// The version that the database said last.
+        /// The version that the database last reported.
         running: Option<String>,
         url: String,
-        /// This host could copy the database's data.
+        /// Also check that this host can copy the data directory.
         back_up_data: bool,
-        /// And its database keeps the work of its clients for the process after it.
+        /// Also check that the database can hand in-flight client work to its next process.
         #[serde(default)]
         delegates: bool,
-        /// And has these programs.
+        /// Also check that the host's configuration defines these hooks.
         #[serde(default)]
         hooks: Vec<NodeName>,
         timeout: Millis,
     },
-    /// The target is among the backups and verifies.
+    /// Checks that the binary is among the saved binaries and matches its digest.
     CheckBackup {
         digest: Digest,
-        /// And this host could restore the database's backup of this name.
+        /// Also check that this host can restore the database backup with this name.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         restore: Option<String>,
     },
-    /// The adapter's drain, then what the host's own file has run for it.
+    /// Drains the database through its adapter, then runs the configured drain hooks.
     Drain {
         #[serde(default)]
         hooks: Vec<NodeName>,
         timeout: Millis,
     },
-    /// Until no connections are left; `TimedOut` after the timeout.
+    /// Waits until no client connections remain. Fails with `TimedOut` after the timeout.
     WaitDrained { timeout: Millis },
-    /// Ends the drain, also when the process that was drained is gone.
+    /// Ends the drain, even if the drained process has exited.
     Undrain,
-    /// The adapter's flush; nothing where stopping is the flush.
+    /// Flushes the database through its adapter. Does nothing if the database flushes when it
+    /// stops.
     Flush {
         timeout: Millis,
-        /// What clients have under way is kept for the process after it.
+        /// Save in-flight client work for the next process.
         #[serde(default)]
         delegates: bool,
     },
-    /// This binary is kept and verifies; if it is not kept yet it is copied from `/proc/PID/exe`.
+    /// Ensures that a verified copy of this binary is saved, copying it from `/proc/PID/exe` if
+    /// necessary.
     BackUp { digest: Digest, timeout: Millis },
-    /// This binary lies verified beside the install path, with the old file's attributes.
+    /// Writes a verified copy of the binary beside the install path, with the old file's
+    /// attributes.
     Prepare {
         digest: Digest,
         from: Source,
         timeout: Millis,
     },
-    /// No file lies beside the install path.
+    /// Removes the file that `Prepare` wrote.
     RemovePrepared,
-    /// Rename the prepared file over the install path. Refused as `Lapsed`, with nothing done, when the
-    /// boot-time clock is past `not_after_ms`.
+    /// Atomically renames the prepared file over the install path. If the boot-time clock is past
+    /// `not_after_ms`, it changes nothing and fails with `LeaseExpired`, so a host that was frozen
+    /// cannot use an old permit.
     Swap {
         digest: Digest,
         not_after_ms: Option<u64>,
-        /// Nobody can start it before `Start`: not after a crash, nor after a reboot.
+        /// Install the file without execute permission, so that nothing can start it before
+        /// `Start`, even after a crash or a reboot.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         locked: bool,
     },
-    /// The database's process has ended, and our own supervisor does not start it again by itself; another manager does
-    /// not either where it `stays_down`.
+    /// Stops the database and waits for it to exit. The built-in supervisor does not restart it.
+    /// With `stays_down`, an external process manager does not either.
     Stop { timeout: Millis, stays_down: bool },
-    /// A new process runs the install path, and its executable has this digest. The time is for the
-    /// process to be there, not for its health. `copy`: what is kept of the data before.
+    /// Starts the installed binary, which must have this digest. `timeout` covers the appearance of
+    /// the process, not its health. `copy` requests a data-directory copy before the start.
     Start {
         digest: Digest,
         with: With,
@@ -107,12 +120,13 @@ pub enum Effect {
         restore: Option<Restore>,
         timeout: Millis,
     },
-    /// A step of the data checks. Gives `Gave::Data`.
+    /// Runs one of the data checks. Returns `EffectOutput::Data`.
     Data(DataEffect),
-    /// `Gave::Peers`.
+    /// Asks the other databases when they last saw this one. Returns `EffectOutput::Peers`.
     AskPeers { timeout: Millis },
-    /// What the host's own file has run for the plan, and its checks, have nothing against what runs. `Lasting`: one says no;
-    /// else nobody can tell.
+    /// Runs the plan's hooks and the host's configured checks against the running database. A
+    /// `Permanent` failure means that a check failed. Any other failure means that there is no
+    /// result.
     Check {
         #[serde(default)]
         hooks: Vec<NodeName>,
@@ -120,46 +134,52 @@ pub enum Effect {
     },
 }
 
-/// The database's data as this binary leaves them.
+/// A request to copy the data directory while the database is stopped.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DataCopy {
+    /// The binary whose data format the copy has.
     pub of: Digest,
-    /// For which one is enough, however often it is tried.
+    /// One copy is made per plan, however often the start is retried.
     pub plan: PlanId,
     pub timeout: Millis,
 }
 
-/// A backup that the database made takes the place of its data.
+/// A request to replace the data with a database backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Restore {
     pub backup: String,
     pub timeout: Millis,
 }
 
-/// With which settings a database is started, where this daemon holds them, and on which data.
+/// Selects the settings (if this daemon manages them) and the data with which a database starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum With {
-    /// As they are configured now, for this plan.
+    /// The current configuration, applied for this plan.
     Configured { plan: PlanId },
-    /// As this binary ran last: an older one may know neither the newest arguments nor the newest form of the data. What
-    /// this plan has started runs as it did before it.
+    /// The settings and data that this binary last ran with, because an older binary may not
+    /// support the newest arguments or data format. If `plan` started this binary, the settings
+    /// from before that plan apply.
     Before { plan: Option<PlanId> },
 }
 
+/// Where `Effect::Prepare` copies the binary from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Source {
-    /// What `Stage` left.
+    /// The file that `Stage` downloaded.
     Staged,
-    /// What `BackUp` left.
+    /// The file that `BackUp` saved.
     Backup,
     /// `/proc/PID/exe`.
     Running,
 }
 
 impl Effect {
-    /// What only waits or talks ends at once when it is dropped. What writes files or moves a process is let
-    /// come to its end, so that nothing of it goes on behind the machine's back.
+    /// Whether the effect can be interrupted at any point.
+    ///
+    /// That is safe for effects that only wait or send requests. Effects that write files or start
+    /// or stop a process run to completion. Otherwise they could keep changing the host after the
+    /// machine considers them finished.
     pub const fn ends_early(&self) -> bool {
         match self {
             Self::Drain { .. }

@@ -1,6 +1,17 @@
-//! What a host does by itself, and nothing more. Isolated: give back what it did not begin, start a database that is
-//! down, and once restore the rollback target when that start did not help. At any time: once put the last good binary
-//! back where somebody else installed one that does not serve.
+//! Decides what a host may do without instructions from the leader.
+//!
+//! A host is isolated if it has seen no commit for `ISOLATED_AFTER`. It then does only the
+//! following, so that a quorum loss does not leave the node out of service:
+//!
+//! - It reverts work that has not reached its commit point (the swap of the binary).
+//! - It starts a database that is down.
+//! - It restores the rollback target, once, if that start does not help or the update failed.
+//!
+//! With a quorum, it also restores the last good binary, once, if an externally installed one never
+//! becomes healthy.
+//!
+//! Recovery never stops a healthy database. It runs outside the disruption budget, so several hosts
+//! could otherwise go down together. `restore` performs the restore.
 
 use super::input::HealthProbe;
 use super::ledger::{Alone, Owner, Phase, Work};
@@ -12,7 +23,8 @@ use crate::plans::progress::Step;
 use crate::plans::spec::Binary;
 
 impl Turn<'_> {
-    /// `None` when this host is not alone, or has nothing to do that its work does not do anyway.
+    /// Makes one recovery transition. Returns `None` if none is needed and the normal work should
+    /// continue.
     pub fn act_alone(&mut self) -> Option<Flow> {
         match self.ledger.alone {
             Some(Alone::Restoring { part, digest }) => return Some(self.restore(part, digest)),
@@ -27,7 +39,7 @@ impl Turn<'_> {
         let probe = self.memory.probe.clone()?;
         match self.ledger.work.clone() {
             Some(work) if work.is_drained() => None,
-            // A begun step is finished, and a node that is being put back is put back.
+            // Committed work and a revert run to their end, even without a quorum.
             Some(work) if work.is_bound() => None,
             Some(work) if self.holds_back(&work) => Some(self.put_back_for(Answer::Returned {
                 reason: format!("the host saw no Raft commit for {ISOLATED_AFTER}"),
@@ -36,13 +48,14 @@ impl Turn<'_> {
         }
     }
 
-    /// Not begun past the boundary, and the database is kept from traffic, or might be at the next step.
+    /// Whether uncommitted work keeps the node out of rotation, or is about to.
     fn holds_back(&self, work: &Work) -> bool {
         let on_the_way = matches!(work.phase, Phase::At(step) if step != Step::Staging);
         let kept = self.ledger.drained || !self.ledger.ready;
         on_the_way || (work.phase == Phase::Accepted && kept)
     }
 
+    /// Recovers an unhealthy database on an isolated host.
     fn serve_alone(&mut self, probe: &HealthProbe) -> Option<Flow> {
         if probe.database.healthy {
             return None;
@@ -66,6 +79,7 @@ impl Turn<'_> {
         }
     }
 
+    /// Whether the start and verify timeouts together have elapsed since `since_ms`.
     fn had_time_to_serve(&self, since_ms: u64) -> bool {
         let deadlines = self.deadlines();
         self.elapsed(since_ms) >= deadlines.start.0.saturating_add(deadlines.verify.0)
@@ -76,7 +90,8 @@ impl Turn<'_> {
         since_ms.is_some_and(|since_ms| self.had_time_to_serve(since_ms))
     }
 
-    /// What the install path holds, if it is a binary that a plan verified or that ran here before.
+    /// Starts the installed binary, provided that a plan verified it or it ran here before (I5).
+    /// Does nothing if an operator stopped the database or the start would discard client writes.
     fn start_alone(&mut self, probe: &HealthProbe) -> Option<Flow> {
         let digest = probe
             .database
@@ -91,8 +106,11 @@ impl Turn<'_> {
         Some(self.run(Owner::Alone, self.unplanned_start(digest)))
     }
 
-    /// After a package update and a reboot a whole cluster may stand on a file that never served, and systemd or PM2
-    /// start nothing else.
+    /// Restores the last good binary if an externally installed one stays unhealthy and no operator
+    /// accepted it.
+    ///
+    /// systemd and PM2 start whatever is installed. A bad package upgrade followed by a reboot
+    /// could otherwise keep the whole cluster down.
     fn replace_foreign(&mut self) -> Option<Flow> {
         let probe = self.memory.probe.clone()?;
         let installed = probe.database.installed;
@@ -115,8 +133,12 @@ impl Turn<'_> {
         Some(self.begin_restoring(&probe, good))
     }
 
-    /// Stopped for a hard fork of which this host does not know the end. On the way back only the new release must not be
-    /// reached any more.
+    /// Whether the node is past the commit point of a hard fork whose outcome this host does not
+    /// know.
+    ///
+    /// The host must then neither start the database nor return it to rotation, because other nodes
+    /// may run the incompatible version. During a rollback, this applies only while the new release
+    /// is still running here.
     pub fn is_amid_cutover(&self) -> bool {
         let probe = self.memory.probe.as_ref();
         let runs = probe.and_then(|probe| probe.database.digest);
@@ -131,7 +153,8 @@ impl Turn<'_> {
         })
     }
 
-    /// The data may be half of one release and half of another: no program is the right one for them.
+    /// Whether a restore from a database backup is incomplete. The data may then be a mix of two
+    /// releases, and starting either binary could corrupt it.
     pub fn awaits_restore(&self, probe: &HealthProbe) -> bool {
         self.ledger.unrestored.is_some() && self.ledger.unrestored == probe.database.installed
     }
@@ -149,17 +172,18 @@ impl Turn<'_> {
         })
     }
 
-    /// `None`: there is none, or only a person may go back to it.
+    /// Returns the binary that recovery may restore, or `None` if there is none or only an operator
+    /// may decide.
     fn rollback_target(&self) -> Option<Binary> {
         match self.work().map(|work| &work.intent.goal) {
-            // It would change the restored data again.
+            // The other binary would migrate the restored data again.
             _ if self
                 .work()
                 .is_some_and(|work| work.intent.restore.is_some()) =>
             {
                 None
             }
-            // What the others run by now must not meet it.
+            // The other nodes may already run an incompatible version.
             _ if self.is_amid_cutover() => None,
             Some(Goal::Update {
                 irreversible: true, ..
@@ -179,12 +203,12 @@ impl Turn<'_> {
 }
 
 impl Work {
-    /// Somebody works on this host.
+    /// Whether an operator has drained the node for maintenance.
     pub fn is_drained(&self) -> bool {
         self.phase == Phase::At(Step::Drained)
     }
 
-    /// Its own end is the only way on.
+    /// Whether the work is past its commit point or is reverting, and so must not be interrupted.
     fn is_bound(&self) -> bool {
         let past = self.acted && !self.is_answered();
         past || matches!(self.phase, Phase::PuttingBack(_))

@@ -1,5 +1,8 @@
-//! From the drain permit to the boundary: Draining, Flushing, BackingUp. Whatever fails here, the node is put
-//! back as it was. A database that is down has nothing to drain or flush.
+//! The steps between the drain permit and the swap of the binary: `Draining`, `Flushing` and
+//! `BackingUp`. Also `Drained`, in which a node waits during an operator's drain.
+//!
+//! These steps precede the commit point, so a failure returns the node to rotation unchanged. A
+//! database that is down is neither drained nor flushed.
 
 use super::action::{Effect, Source};
 use super::input::{Failure, FailureKind, HealthProbe};
@@ -14,7 +17,8 @@ use crate::plans::deadlines::InFlight;
 use crate::plans::progress::Step;
 
 impl Turn<'_> {
-    /// Parts: readiness off and the adapter told; no connections left.
+    /// Takes the node out of rotation. The parts are: 0, fail readiness, wait `drain_grace` for
+    /// load balancers to notice, and drain; 1, wait for client connections to close.
     pub fn draining(&mut self, work: &Work, probe: &HealthProbe) -> Flow {
         let deadlines = &work.intent.deadlines;
         let next = match work.intent.goal {
@@ -22,7 +26,7 @@ impl Turn<'_> {
             _ => Step::Flushing,
         };
         if probe.is_down() {
-            // Whatever is started next gets no clients before its turn.
+            // Keep clients away from the next process until it is verified.
             self.set_ready(false);
             return self.enter(next);
         }
@@ -54,8 +58,8 @@ impl Turn<'_> {
         }
     }
 
-    /// Whatever happens to the database and its host in this time is somebody's work there. No reboot and no loss of quorum
-    /// ends it.
+    /// Waits until an operator's drain ends. A reboot or a quorum loss does not end it, because
+    /// maintenance can cause both and clients must not return in the middle of it.
     pub fn drained(&mut self) -> Flow {
         let applied = self.memory.applied.as_ref();
         match applied.is_some_and(|applied| applied.drain_over) {
@@ -64,6 +68,8 @@ impl Turn<'_> {
         }
     }
 
+    /// Handles a drain failure. A timeout while waiting for connections is ignored, unless the plan
+    /// requires in-flight requests to finish.
     fn judge_drain(&mut self, work: &Work, failure: &Failure) -> Flow {
         let proceeds = work.intent.deadlines.in_flight != InFlight::Finish;
         if failure.kind == FailureKind::TimedOut && work.part == 1 && proceeds {
@@ -72,7 +78,8 @@ impl Turn<'_> {
         self.judge_gentle(work, failure, Step::Draining, Class::DrainFailed)
     }
 
-    /// A sick database need not obey, and a rollback does not wait for one that does not.
+    /// Handles a failed drain or flush. The failure is ignored if the database is unhealthy or this
+    /// is a rollback. Otherwise a broken database could block its own replacement.
     fn judge_gentle(&mut self, work: &Work, failure: &Failure, step: Step, class: Class) -> Flow {
         let Some(probe) = self.fresh_probe() else {
             return Flow::Wait;
@@ -100,7 +107,7 @@ impl Turn<'_> {
         }
     }
 
-    /// Usually there is nothing to do any more.
+    /// Prepares any files that are still missing (usually none) and starts the data protection.
     pub fn backing_up(&mut self, work: &Work, probe: &HealthProbe) -> Flow {
         match self
             .lay_out(work, probe)
@@ -111,8 +118,11 @@ impl Turn<'_> {
         }
     }
 
-    /// Parts: what it goes back to is kept; the new file lies beside the install path. Large files take long, so this is done
-    /// while clients still reach the node, and once more where a life of the daemon ended since. `None`: all of it is there.
+    /// Saves the rollback target (part 0) and writes the new binary beside the install path (part
+    /// 1). Returns `None` when both are in place.
+    ///
+    /// Copying large files is slow, so an update first does this while the node still serves. It is
+    /// repeated in `BackingUp` if the daemon has restarted since.
     pub fn lay_out(&mut self, work: &Work, probe: &HealthProbe) -> Option<Flow> {
         let wanted = work.intent.goal.wants()?.digest;
         if let Some(failure) = &work.failure {
@@ -137,6 +147,8 @@ impl Turn<'_> {
         }
     }
 
+    /// Writes `wanted` beside the install path. The ledger records the file first, so that it is
+    /// cleaned up even after a crash.
     pub fn prepare(&mut self, work: &Work, wanted: Digest) -> Flow {
         self.ledger.prepared = Some(wanted);
         self.run_for_work(Effect::Prepare {
@@ -151,8 +163,11 @@ impl Turn<'_> {
         })
     }
 
-    /// A node taken because it was unhealthy is looked at again before it is disrupted: `Some` when it
-    /// healed, or when the look is too old to tell.
+    /// Probes again before disrupting a node whose rollback was granted because it was unhealthy
+    /// (`marked`). Returns `Some` if the node has recovered or a newer probe is needed.
+    ///
+    /// Such a grant is exempt from the disruption budget, so stopping a recovered node could take
+    /// down too many.
     pub fn probe_again(&mut self, work: &Work) -> Option<Flow> {
         if !matches!(work.intent.goal, Goal::Rollback { marked: true, .. }) {
             return None;

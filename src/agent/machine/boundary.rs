@@ -1,5 +1,8 @@
-//! The boundary and what it covers: the restart permit, then rename, stop and start. From the rename on the
-//! work is bound to end with this host's answer.
+//! The `Swapping` and `Restarting` steps: obtain the restart permit, rename the new binary into
+//! place, stop the old process and start the new one.
+//!
+//! The restart permit is a short lease from the leader, and is the update's commit point. Once the
+//! host has used it for the rename, only the host's answer or a rollback ends the work.
 
 use super::action::{DataCopy, Effect, Restore, With};
 use super::input::HealthProbe;
@@ -14,13 +17,15 @@ use crate::fleet::intent::{Goal, PermitKind};
 use crate::fleet::observation::{Answer, Report};
 use crate::plans::progress::Step;
 
-/// Between stop and start every millisecond is downtime; a peer that does not answer is no mark.
+/// The timeout for the peer query between stop and start. It is short because it adds to the
+/// downtime. A peer that misses it provides no baseline.
 const MARK_TIMEOUT: Millis = Millis(500);
-/// Before a start is tried again.
+/// The delay before a failed start is retried.
 const START_PACE: Millis = Millis(1_000);
 
 impl Turn<'_> {
-    /// Parts: the new file is verified by this daemon; it is renamed.
+    /// Installs the new binary. The parts are: 0, verify the prepared file in this daemon process;
+    /// 1, obtain the restart permit and rename.
     pub fn swapping(&mut self, work: &Work, probe: &HealthProbe) -> Flow {
         let Some(wanted) = work.intent.goal.wants().map(|binary| binary.digest) else {
             return Flow::Wait;
@@ -32,8 +37,8 @@ impl Turn<'_> {
             return self.enter(Step::Restarting);
         }
         if work.acted {
-            // A life of the daemon ended here, or the lease did. Unless the rename was done the permit
-            // was not used, and another is needed.
+            // The daemon restarted or the lease expired during the swap. If the rename did not
+            // happen, the permit is unused and a new one is needed.
             let Some(probe) = self.fresh_probe() else {
                 return Flow::Wait;
             };
@@ -53,18 +58,20 @@ impl Turn<'_> {
             if installed || self.memory.verified == Some(wanted) {
                 return self.next_part();
             }
-            // Its lease would run while the file is read.
+            // Drop any permit request, because its lease could expire while the file is read.
             self.change(|work| work.ask = None);
             return self.prepare(work, wanted);
         }
-        // A daemon that died on its way here may never have told the balancers, and the database may be up again.
+        // Wait out the drain grace period, or the stop could fail client requests. A previous
+        // daemon may have crashed before load balancers noticed the drain, or the database may be
+        // up again.
         let unready_ms = self.elapsed(self.ledger.unready_ms);
         if !probe.is_down() && unready_ms < work.intent.deadlines.drain_grace.0 {
             return Flow::Wait;
         }
         match self.permit(PermitKind::Restart) {
             Permitted::Waiting => Flow::Wait,
-            // Nobody has stopped yet: the others give up with it.
+            // No node has stopped yet, so failing abandons the hard fork on all of them.
             Permitted::Expired { reason } if work.intent.hard_fork && !work.goes_back() => {
                 self.fail(Step::Swapping, Class::Unreachable, reason)
             }
@@ -73,6 +80,8 @@ impl Turn<'_> {
         }
     }
 
+    /// Passes the commit point: records the swap in the ledger, then renames within the permit's
+    /// lease.
     fn cross(&mut self, work: &Work, wanted: Digest, not_after_ms: u64) -> Flow {
         if let Some(flow) = self.probe_again(work) {
             return flow;
@@ -95,7 +104,8 @@ impl Turn<'_> {
         })
     }
 
-    /// Parts: the old process is gone; peers said when they last saw it; the new one is there.
+    /// Restarts the database. The parts are: 0, stop the old process; 1, ask peers when they last
+    /// saw it, as the baseline for `Rejoining`; 2, start the new process.
     pub fn restarting(&mut self, work: &Work, probe: &HealthProbe) -> Flow {
         let goal = &work.intent.goal;
         let Some(wanted) = goal.wants().map(|binary| binary.digest) else {
@@ -110,7 +120,8 @@ impl Turn<'_> {
                 });
                 self.next_part()
             }
-            // A rollback proves itself by its own health, so nobody is asked.
+            // A rollback is verified by the node's own health and needs no baseline. A failed query
+            // does not delay the start either.
             1 if matches!(goal, Goal::Rollback { .. }) || work.failure.is_some() => {
                 self.change(|work| {
                     work.marks.get_or_insert_default();
@@ -137,11 +148,12 @@ impl Turn<'_> {
         }
         let replaced = |process| work.replaces.is_some_and(|old| !old.is(&process));
         if probe.process.is_some_and(replaced) && probe.database.digest == Some(wanted) {
-            // Stopped and started in an earlier life of the daemon.
+            // The restart happened before this daemon started. Do not stop the new process.
             self.ledger.swapped = false;
             return self.enter(Step::Verifying);
         }
-        // A ledger that was put back from an older copy calls begun what was answered long ago.
+        // Do not stop a healthy database before catching up with the log. The ledger may be an old
+        // copy that describes work that ended long ago.
         if probe.database.healthy && !self.has_heard_the_log() {
             return Flow::Wait;
         }
@@ -153,15 +165,16 @@ impl Turn<'_> {
                 work.replaces.get_or_insert(process);
             });
         }
-        // Also when none runs: its supervisor may have started the old file since that look, or may be
-        // about to start a file by itself.
+        // Stop even if no process is running. The supervisor may have started the old binary since
+        // the probe, or may be about to.
         self.run_for_work(Effect::Stop {
             timeout: work.intent.deadlines.stop,
             stays_down: work.start_waits(),
         })
     }
 
-    /// A start that no plan asks for. A release that was installed and never started still needs its copy of the data.
+    /// Builds a start effect for recovery or cleanup. A release that was installed but never
+    /// started still gets its data copy, without which it could not be rolled back.
     pub fn unplanned_start(&self, digest: Digest) -> Effect {
         let brings_it = |work: &&Work| {
             work.intent
@@ -182,6 +195,8 @@ impl Turn<'_> {
         }
     }
 
+    /// Starts the new process, with retries. A hard fork first waits for the start permit, so that
+    /// the two versions never run together.
     fn start(&mut self, work: &Work, wanted: Digest) -> Flow {
         let deadlines = &work.intent.deadlines;
         if let Some(failure) = &work.failure {
@@ -199,7 +214,7 @@ impl Turn<'_> {
                 Permitted::Expired { reason } if !work.goes_back() => {
                     return self.fail(Step::Restarting, Class::Unreachable, reason);
                 }
-                // Whoever was not heard for so long must not keep the old ones down.
+                // Start anyway, so that one unreachable host cannot keep the whole cluster down.
                 Permitted::Expired { .. } => {}
             }
         }
@@ -224,6 +239,7 @@ impl Turn<'_> {
 }
 
 impl Work {
+    /// Whether the work is a rollback, either within its plan or of a plan that has ended.
     pub const fn goes_back(&self) -> bool {
         matches!(
             self.intent.goal,
@@ -231,7 +247,7 @@ impl Work {
         )
     }
 
-    /// The way back depends on no program of anybody's.
+    /// Returns the hooks to run. A rollback runs none, so that a broken hook cannot block it.
     pub fn hooks(&self) -> Vec<NodeName> {
         match self.goes_back() {
             true => Vec::new(),
@@ -239,7 +255,8 @@ impl Work {
         }
     }
 
-    /// Something must happen between stop and start: the others stop too, or the data are copied or restored.
+    /// Whether the database must stay down between stop and start, for a hard fork or while data is
+    /// copied or restored. The process manager would otherwise restart it immediately.
     fn start_waits(&self) -> bool {
         let protects = self
             .protection
@@ -250,7 +267,10 @@ impl Work {
             || self.intent.restore.is_some()
     }
 
-    /// Never in the name of the release itself: its next start would take the copy for its own, and put it back.
+    /// Returns the data-directory copy to make before the start, if any.
+    ///
+    /// The copy is never attributed to the target itself. The target's next start would otherwise
+    /// restore it and discard later writes.
     pub fn copies(&self) -> Option<DataCopy> {
         let Goal::Update {
             target,

@@ -26,6 +26,7 @@ use crate::plans::progress::Step;
 
 const RETRY_PAUSE: Millis = Millis(500);
 
+/// An effect that belongs to the data checks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DataEffect {
     /// Tries the target on a copy of the data. Fails if it would lose data that is not accepted.
@@ -39,6 +40,7 @@ pub enum DataEffect {
     Replay,
 }
 
+/// The parameters of a rehearsal or of the protection of one restart.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DataTask {
     pub generation: Generation,
@@ -49,18 +51,20 @@ pub struct DataTask {
     /// The node has been out of rotation ever since the previous restart began.
     pub is_quiesced: bool,
     pub policy: DataPolicy,
-    /// For a rehearsed binary to become healthy, and to exit.
+    /// How long a rehearsed binary may take to become healthy.
     pub start_timeout: Millis,
+    /// How long it may take to exit.
     pub stop_timeout: Millis,
 }
 
+/// The output of a successful data effect.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DataOutcome {
     /// Only `Protect` sets this.
     pub protection: Protection,
     /// Findings for the operator.
     pub notes: Vec<String>,
-    /// Replicated writes were dropped.
+    /// Replicated writes were dropped, so the plan must pause.
     pub pause: bool,
 }
 
@@ -200,6 +204,7 @@ impl Turn<'_> {
     }
 }
 
+/// Builds the task for this work. Returns `None` if the intent has no data checks.
 fn task(work: &Work, is_quiesced: bool) -> Option<DataTask> {
     let intent = &work.intent;
     let (target, is_rollback, needs_no_copy) = match &intent.goal {

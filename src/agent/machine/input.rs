@@ -1,5 +1,7 @@
-//! What the host's machine is told: the log's word, what was seen, what came of an action, and time.
-//! Everything but `Done` and the refusals is a level: told again at will, the same word changes nothing.
+//! Inputs to the host state machine: replicated state, health probes, effect results and time.
+//!
+//! Inputs that describe a state are level-triggered, so the driver may repeat them at any time.
+//! `EffectDone`, the rejections and `Repaired` are one-time events.
 
 use std::collections::BTreeMap;
 
@@ -13,133 +15,142 @@ use crate::fleet::node::{Answered, Node};
 use crate::fleet::observation::Database;
 use crate::plans::plan::Plan;
 
-/// The boot-time clock (it counts while the host sleeps) and which boot it belongs to.
+/// A reading of the boot-time clock, which keeps counting while the host is suspended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Now {
-    /// SHA-256 of the kernel's boot id: times of another boot mean nothing.
+    /// SHA-256 of the kernel's boot ID. Times from different boots are not comparable.
     pub boot: Digest,
     pub ms: u64,
 }
 
+/// An event or a state that the driver passes to `advance`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Input {
-    /// The daemon started and holds the executor's lock, so that no older action is running. An action
-    /// in the ledger may have been done, half done, or not done. The first input of every life.
+    /// The daemon has started and holds the executor's lock, so no older effect is still running.
+    /// An effect that the ledger shows as in flight may be complete, partial or not started. This
+    /// is always the first input.
     Restarted,
-    /// Time passed. Several times a second.
+    /// Time has passed. Sent several times a second.
     Tick,
-    /// This member's applied state about this node: on every change, and now and then without one.
+    /// The node's replicated state. Sent on every change, and periodically.
     Applied(Applied),
     HealthProbe(HealthProbe),
-    /// What came of `Action::Run`. Exactly one for each, but none for those of an earlier life.
+    /// The result of an `Action::Run`. Sent exactly once per effect, except for effects that a
+    /// previous daemon started.
     Done(Done),
-    /// The log, or the leader, refused this permit, or nobody could be asked. A permit that was granted
-    /// shows in `Applied`.
+    /// The permit was rejected, or the leader was unreachable. A granted permit appears in
+    /// `AppliedState` instead.
     PermitRefused {
         permit: Permit,
         reason: String,
     },
-    /// The log refused this report. A report that was accepted, or could not be delivered, needs no word.
+    /// The cluster rejected this report. Accepted and undelivered reports produce no such input.
     ReportRefused {
         sequence: u64,
     },
-    /// This host put something right that no plan asked for, as the log should tell.
+    /// The host made a repair outside any plan, which should be recorded in the journal.
     Mended {
         detail: String,
     },
-    /// When this host last had proof that the group commits (a commit, or a leader's heartbeat in a term
-    /// it leads); the daemon's start if it had none. On the boot-time clock, with every tick or so.
+    /// The boot-time clock when this host last had evidence that the cluster commits: a commit, or
+    /// a heartbeat from the current leader. Defaults to the daemon's start time. Sent about once
+    /// per tick.
     Contact {
         at_ms: u64,
     },
 }
 
+/// The part of the replicated state that concerns this node, as the local member has applied it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Applied {
-    /// The newest generation given, also after its intent was removed.
+    /// The node's newest generation. It remains after its intent is removed.
     pub generation: Generation,
     pub intent: Option<Intent>,
-    /// The intent's plan is live.
+    /// Whether the intent's plan is active.
     pub live: bool,
-    /// Accepted permits that are not answered.
+    /// Accepted permits for work whose result has not been reported yet.
     pub open: Vec<Permit>,
     pub answered: Option<Answered>,
-    /// The newest report that was applied.
+    /// The sequence number of the newest applied report.
     pub sequence: u64,
-    /// What somebody else installed, and an operator accepted.
+    /// An externally installed binary that an operator accepted.
     #[serde(default)]
     pub accepted: Option<Digest>,
-    /// Nothing is done to its database but what keeps it up.
+    /// The node is observe-only: the agent does nothing to its database except keep it running.
     pub watched: bool,
-    /// In a hard fork: another node has not proven itself yet, so no client may reach this one.
+    /// In a hard fork, another node is not verified yet, so this one must stay out of rotation.
     pub others_behind: bool,
-    /// The time of a drain has passed.
+    /// The duration of an operator's drain has elapsed.
     pub drain_over: bool,
 }
 
-/// The database as this host sees it.
+/// The result of one check of the database's process, installed binary and health.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HealthProbe {
-    /// When the look began, on the boot-time clock.
+    /// When the probe started, on the boot-time clock.
     pub at_ms: u64,
     pub database: Database,
-    /// The database itself says that it is healthy, whether or not its process was found. Clients go by this.
+    /// The database reports itself healthy, whether or not its process was found. Readiness follows
+    /// this field.
     #[serde(default)]
     pub answers: bool,
-    /// Why its process could not be looked at, or is not where the configuration says. Then only `answers` counts, and
-    /// nothing is done to the database.
+    /// Why the process could not be inspected or does not match the configuration. If set, only
+    /// `reports_healthy` is meaningful, and the agent does not act on the database.
     #[serde(default)]
     pub unseen: Option<String>,
     /// `None` when no process runs.
     pub process: Option<Process>,
-    /// Why it is not healthy, for people.
+    /// A human-readable reason why the database is unhealthy.
     pub detail: Option<String>,
-    /// Clients need not wait until the other databases see it again.
+    /// The database can serve clients before its peers have seen it rejoin.
     #[serde(default)]
     pub serves_alone: bool,
     #[serde(default)]
     pub managed: Managed,
 }
 
-/// What the database's process manager says of it, besides whether it runs.
+/// What the process manager reports about the database, apart from whether it is running.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Managed {
-    /// Who it is, for people, as in `systemd (aegis.service)`.
+    /// The manager's display name, such as `systemd (aegis.service)`.
     pub name: String,
-    /// A person stopped the database there: it stays stopped.
+    /// An operator stopped the database through the manager, so the agent must not start it.
     pub is_held: bool,
-    /// Why a restart needs a person's word first: the database would come back as something that no rollback undoes.
+    /// A change that a restart would apply and a rollback could not undo. It blocks a plan unless
+    /// the operator passes `--allow-drift`.
     pub drift: Option<String>,
-    /// What changes with the next planned start, as configured.
+    /// Configuration changes that take effect at the next planned start.
     pub pending: Option<String>,
-    /// What needs somebody, though the database may look well.
+    /// A problem that needs an operator's attention, even if the database is healthy.
     pub trouble: Option<String>,
-    /// How its log is read, for people.
+    /// Tells an operator how to read the database's log.
     #[serde(default)]
     pub log: String,
-    /// How often it has started the database again by itself, since it last began to count.
+    /// The number of automatic restarts since the manager last reset its counter.
     #[serde(default)]
     pub restarts: u64,
 }
 
-/// One life of the database.
+/// Identifies one database process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Process {
     pub pid: u32,
-    /// Start time as the kernel counts it: with the pid it names one process for ever.
+    /// The kernel's start time for the process. It distinguishes processes that reuse a PID.
     pub started: u64,
-    /// Our own supervisor keeps it: a new pid after a crash is no unknown hand.
+    /// The built-in supervisor manages the process, so a new PID after a crash is not an external
+    /// change.
     pub kept: bool,
 }
 
+/// The result of an effect.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Done {
-    /// Of the `Action::Run`.
+    /// The ID from `Action::Run`.
     pub id: u64,
     pub result: Result<Gave, Failure>,
 }
 
-/// What an action gave besides having been done.
+/// The value that a successful effect returns.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Gave {
     Nothing,
@@ -148,13 +159,14 @@ pub enum Gave {
         process: Process,
         digest: Digest,
     },
-    /// `Effect::AskPeers`: every *other healthy* database by name, with the `last_seen` it gives for this
-    /// node on its own clock, or `None` when it does not list it. Empty when there is no other healthy
-    /// one, or the adapter has no peers to ask.
+    /// `Effect::AskPeers`: maps every other healthy database to its `last_seen` time for this node,
+    /// on that peer's clock, or to `None` if it does not list this node. Empty if no peer is
+    /// healthy or the adapter has no peers to query.
     Peers(BTreeMap<String, Option<u64>>),
     Data(DataOutcome),
 }
 
+/// Why an effect failed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Failure {
     pub kind: FailureKind,
@@ -163,21 +175,21 @@ pub struct Failure {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FailureKind {
-    /// Another try may help.
+    /// A retry may succeed.
     Passing,
-    /// Another try would give the same: a wrong digest, another architecture.
+    /// A retry would fail in the same way, for example on a wrong digest or architecture.
     Lasting,
     DiskFull,
-    /// The action's own time is over.
+    /// The effect exceeded its timeout.
     TimedOut,
-    /// `not_after_ms` had passed before anything was done.
+    /// The permit's lease (`not_after_ms`) expired before the effect changed anything.
     Lapsed,
-    /// `Action::Cancel` was obeyed.
+    /// The effect ended early because of `Action::Cancel`.
     Cancelled,
 }
 
 impl Applied {
-    /// `plan`: that of its newest intent.
+    /// Extracts a node's state. `plan` is the plan of the node's newest intent.
     pub fn of(node: &Node, plan: Option<&Plan>, drain_over: bool) -> Self {
         let live = plan.is_some_and(|plan| plan.status.is_live());
         Self {

@@ -1,5 +1,9 @@
-//! What a host must not forget: its newest generation, how far it came, what it reported. Plain data; the
-//! driver writes it to disk. What may be forgotten is in `memory`.
+//! The ledger: the host's durable record of its newest generation, its progress and its pending
+//! reports.
+//!
+//! A generation numbers an intent, the desired state that the leader assigns to the node. The
+//! ledger is plain data, which the driver writes to disk on `Action::Persist`. Volatile state is in
+//! `memory`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,37 +20,43 @@ use crate::fleet::observation::{Answer, Database, Observation, Rejoin};
 use crate::plans::progress::Step;
 use crate::plans::spec::Binary;
 
-/// Times are boot-time milliseconds of `boot`; `advance` carries them over to another boot.
+/// The state that must survive a crash of the daemon or the host.
+///
+/// Times are boot-time milliseconds of `boot`. `advance` resets them after a reboot.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ledger {
     pub node: NodeName,
     pub boot: Option<Digest>,
-    /// The newest generation accepted; a lower one is refused.
+    /// The newest accepted generation. Lower ones are ignored, so that a stale intent cannot run
+    /// (I7).
     pub newest: Generation,
     pub work: Option<Work>,
-    /// The newest attempt at any permit.
+    /// The number of the newest permit attempt, of any kind.
     pub attempts: u64,
-    /// The newest report.
+    /// The sequence number of the newest report.
     pub sequence: u64,
-    /// Reports the log does not show yet, oldest first. One sequence never has two contents.
+    /// Reports that have not appeared in the log yet, oldest first. A sequence number is never
+    /// reused for a different report.
     pub outbox: Vec<Observation>,
-    /// The newest act's id.
+    /// The ID of the newest effect.
     pub acts: u64,
-    /// Written before the act is done, taken out after it ended.
+    /// The running effect. It is persisted before the effect starts, so a restarted daemon knows
+    /// what may have happened.
     pub flight: Option<Flight>,
-    /// This daemon lets the database take traffic.
+    /// Whether the agent allows client traffic to the database.
     pub ready: bool,
-    /// When `ready` went off.
+    /// When `ready` last became false.
     pub unready_ms: u64,
-    /// The adapter was told to drain, and not yet to undrain.
+    /// A drain was sent to the adapter, and no undrain has succeeded since.
     pub drained: bool,
-    /// Lies verified beside the install path.
+    /// The binary that is, or may be, prepared beside the install path.
     pub prepared: Option<Digest>,
-    /// This machine renamed over the install path, and no process was started from it yet.
+    /// The agent replaced the installed binary and has not started a process from it yet.
     pub swapped: bool,
-    /// Installed for data that are still to be restored from a backup.
+    /// A binary that was installed for a restore from a database backup that is not complete yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unrestored: Option<Digest>,
+    /// The newest data-directory copy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copied: Option<Copied>,
     /// Replicated writes may be stored and waiting for a replay.
@@ -55,28 +65,31 @@ pub struct Ledger {
     /// The node has been out of rotation ever since its last inventory before a restart.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_quiesced: bool,
-    /// What the database lacked after its restart. It stays out of rotation while this is set.
+    /// Describes the data that was missing after the restart. The node stays out of rotation while
+    /// this is set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub missing_data: Option<String>,
-    /// The last binary that was seen healthy.
+    /// The last good binary, to which recovery returns. Normally the last one that was seen
+    /// healthy.
     pub good: Option<Binary>,
-    /// It lies among the backups, whatever becomes of the installed file.
+    /// The binary most recently saved as a backup, which is independent of the installed file.
     #[serde(default)]
     pub kept: Option<Digest>,
-    /// What somebody else installed, and whether an operator accepted it.
+    /// A binary that was installed outside aegis-updates.
     #[serde(default)]
     pub foreign: Option<Digest>,
+    /// An externally installed binary that an operator accepted.
     #[serde(default)]
     pub accepted: Option<Digest>,
-    /// The database as this machine left it: any other is somebody else's work.
+    /// The expected process and binaries. Any difference is an external change.
     pub known: Known,
-    /// The database of the newest report.
+    /// The database state in the newest report.
     pub reported: Option<Database>,
-    /// What was done without quorum, once per isolation.
+    /// The progress of a recovery outside a plan. It limits recovery to one attempt per isolation.
     pub alone: Option<Alone>,
 }
 
-/// The newest generation's work.
+/// The host's progress on its newest generation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Work {
     pub intent: Intent,
@@ -84,19 +97,22 @@ pub struct Work {
     /// When the phase was entered.
     pub since_ms: u64,
     pub ask: Option<Ask>,
-    /// Set before the rename: from here only this host's answer or a rollback ends the work.
+    /// The work has passed its commit point: only this host's answer or a rollback ends it. Set
+    /// before the rename, so that a crash cannot hide a swap.
     pub acted: bool,
-    /// Parts of the phase that are done; each phase counts its own.
+    /// The number of completed parts (substeps) of the phase. Each phase defines its own.
     pub part: u8,
-    /// Failed tries of the part in hand, and how the last one ended when that is still to be judged.
+    /// Failed attempts at the current part.
     pub tries: u32,
+    /// The latest failure, until the step has handled it.
     pub failure: Option<Failure>,
-    /// The process the restart must replace.
+    /// The process that the restart must replace.
     pub replaces: Option<Process>,
-    /// The program that had the data when the work first crossed the boundary.
+    /// The binary that was using the data when the work first reached its commit point.
     #[serde(default)]
     pub ran: Option<Digest>,
-    /// What peers said while the database was down; their `last_seen` must grow from here.
+    /// Each peer's `last_seen` time for this node while the database was down. A later value shows
+    /// that the node has rejoined.
     pub marks: Option<BTreeMap<String, Option<u64>>>,
     pub rejoin: Option<Rejoin>,
     /// `None` until `DataEffect::Protect` has run.
@@ -104,35 +120,37 @@ pub struct Work {
     pub protection: Option<Protection>,
 }
 
+/// The phase that a generation's work is in.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Phase {
-    /// Accepted; nothing was done. A grant waits here for its drain permit.
+    /// No step has started. An update waits here for its drain permit.
     Accepted,
     At(Step),
-    /// Install path as the running file, undrained, ready; then the answer, if one is due.
+    /// Returning the node to rotation unchanged. The answer, if any, is reported afterwards.
     PuttingBack(Option<Answer>),
-    /// `database`: what the newest report of this answer carried.
+    /// The work has ended. `database` is the state included in the newest report of the answer.
     Answered {
         answer: Answer,
         database: Database,
     },
 }
 
-/// The newest attempt at a permit.
+/// The newest request for a permit, the short lease that allows a disruptive step.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ask {
     pub kind: PermitKind,
     pub attempt: u64,
-    /// When this attempt was sent; `None` when that was in another boot.
+    /// When this attempt was sent, or `None` if that was before a reboot.
     pub sent_ms: Option<u64>,
-    /// When this permit was first asked for.
+    /// When the first attempt at this permit was sent.
     pub first_ms: u64,
-    /// Why the newest attempt was refused.
+    /// Why this attempt was rejected.
     pub refused: Option<String>,
-    /// Why an older one was.
+    /// Why the most recently rejected earlier attempt was rejected.
     pub last_refused: Option<String>,
 }
 
+/// An effect that has started and has not returned a result.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Flight {
     pub id: u64,
@@ -140,17 +158,18 @@ pub struct Flight {
     pub owner: Owner,
 }
 
-/// Who asked for an act, and gets its result.
+/// The part of the machine that started an effect and handles its result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Owner {
     Work,
-    /// Undraining outside any work.
+    /// Cleanup outside any work, such as an undrain.
     Tidying,
-    /// What a host does by itself while it hears nobody.
+    /// Recovery outside a plan. See `isolation`.
     Alone,
 }
 
-/// `None` = not seen since this machine changed it.
+/// The database's expected identity. A field is `None` if it has not been probed since the agent
+/// changed it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Known {
     pub process: Option<Process>,
@@ -158,17 +177,20 @@ pub struct Known {
     pub installed: Option<Digest>,
 }
 
+/// The progress of a recovery that the host performs outside a plan, usually because it has no
+/// quorum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Alone {
-    /// The install path was started, at this time.
+    /// The installed binary was started at this time.
     Started { at_ms: u64 },
-    /// The rollback target is being put in place; `part` of it is done.
+    /// The rollback target is being restored, and `part` parts are complete.
     Restoring { part: u8, digest: Digest },
-    /// It healed after the swap: the file that runs is put in place again.
+    /// The database recovered after the swap, so the running binary is being reinstalled.
     Undoing { part: u8, digest: Digest },
-    /// It healed before it was stopped. A moment of illness does not begin all that again.
+    /// The database recovered before it was stopped. A brief relapse does not start another
+    /// restore, which would swap the binary back and forth.
     Healed,
-    /// Nothing more is done alone.
+    /// The restore was attempted or was not possible. The host takes no further action.
     Restored,
 }
 
@@ -204,7 +226,8 @@ impl Ledger {
         }
     }
 
-    /// The same host as another member: generations and reports begin anew, what lies on it is as it was.
+    /// Converts the ledger for a host that rejoins as a new member. Generations and reports start
+    /// over, and facts about the host's files and database are kept.
     pub fn of_new_member(self) -> Self {
         Self {
             boot: self.boot,
@@ -225,7 +248,7 @@ impl Ledger {
         }
     }
 
-    /// The step in hand, for people and samples.
+    /// Returns the current step, for display and health samples.
     pub fn step(&self) -> Option<Step> {
         match self.work.as_ref()?.phase {
             Phase::At(step) => Some(step),
@@ -233,7 +256,10 @@ impl Ledger {
         }
     }
 
-    /// What a supervisor may start without asking anybody, the best first.
+    /// Returns the binaries that may be started without a permit, most preferred first.
+    ///
+    /// The list prevents an unverified binary from being started (I5). It omits the rollback target
+    /// of an irreversible update, which could corrupt the migrated data.
     pub fn startable(&self) -> Vec<Digest> {
         let good = self.good.as_ref().map(|good| good.digest);
         let goal = self.work.as_ref().map(|work| &work.intent.goal);
@@ -255,8 +281,10 @@ impl Ledger {
         allowed
     }
 
-    /// Binaries that must stay on this host. A node may wait for its turn for hours, and its release was perhaps staged for
-    /// an earlier plan: then it is the oldest file there.
+    /// Returns the binaries that must not be pruned from this host.
+    ///
+    /// This includes the staged target. A node can wait hours for its update, and a release that an
+    /// earlier plan staged would otherwise be pruned as the oldest file.
     pub fn needed(&self) -> BTreeSet<Digest> {
         let staged = self.work.as_ref().and_then(|work| match &work.intent.goal {
             Goal::Stage { target, .. } => Some(target.digest),

@@ -1,4 +1,7 @@
-//! What a host may forget with its daemon: the last look, counts of good looks, pacing. Rebuilt by looking.
+//! `Host`, the complete state of the host state machine, and `Memory`, its volatile part.
+//!
+//! `Memory` holds the latest probe, counters and retry times. It is lost when the daemon exits, and
+//! rebuilt from new inputs.
 
 use super::input::{Applied, HealthProbe};
 use super::ledger::{Ledger, Phase};
@@ -7,70 +10,79 @@ use crate::base::duration::Millis;
 use crate::base::ids::Generation;
 use crate::plans::progress::Step;
 
-/// Four looks within the age at which one may be disrupted on.
+/// Gives four probes within the maximum age of a probe on which a disruptive step may be based.
 const PROBE_INTERVAL: Millis = Millis(250);
 const PROBE_TIMEOUT: Millis = Millis(2_000);
-/// Two crashes in so short a time are a habit, until it has stayed up for as long.
+/// Two crashes within this time are a crash loop, which ends when the database stays up this long.
 const RESTLESS: Millis = Millis(60_000);
-/// As many as ever count.
+/// No rule counts more restarts than this.
 const RESTARTS_KEPT: usize = 3;
 
-/// One host's machine: what is on disk and what is not.
+/// The state that `advance` operates on: the durable ledger and the volatile memory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Host {
     pub ledger: Ledger,
     pub memory: Memory,
 }
 
+/// State that is not persisted. Times are in boot-time milliseconds.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Memory {
-    /// `Restarted` was said, and when.
+    /// Whether `Input::Restarted` has been received. `started_ms` is when.
     pub awake: bool,
     pub started_ms: u64,
     pub applied: Option<Applied>,
     pub probe: Option<HealthProbe>,
-    /// When this machine last changed something: only a later look tells what came of it.
+    /// When the daemon started or the last effect ended. An earlier probe may not reflect that
+    /// change.
     pub changed_ms: u64,
-    /// A look was asked for, and none has come since.
+    /// A probe was requested and has not arrived yet.
     pub probe_asked: bool,
-    /// When the database was last seen to have been restarted by nobody here, and which binary; the newest last.
+    /// The time and binary of recent restarts that this agent did not cause, oldest first.
     pub restarts: Vec<(u64, Option<Digest>)>,
-    /// How often its manager had started it again by itself, when it was first looked at after a planned start.
+    /// The process manager's restart count when it was first read after a planned start.
     pub restarts_before: Option<u64>,
-    /// Looks in a row that showed what is wanted, and looks in a row that showed another version.
+    /// Consecutive probes that showed the expected state.
     pub good_probes: u32,
+    /// Consecutive probes that showed the expected binary with an unexpected version.
     pub wrong_versions: u32,
-    /// Since when every look has been healthy, or unhealthy.
+    /// The start of the current unbroken run of healthy or unhealthy probes.
     pub healthy_since_ms: Option<u64>,
     pub unhealthy_since_ms: Option<u64>,
-    /// Since when the database differs from what was last reported.
+    /// When the database's state first differed from the last report.
     pub differs_since_ms: Option<u64>,
-    /// When the oldest pending report was last sent, after its sequence.
+    /// The sequence number of the oldest pending report, and when it was last sent.
     pub sent: Option<(u64, u64)>,
-    /// What this daemon verified beside the install path. What an earlier one did is read again, before a permit
-    /// is asked for: a permit's lease is shorter than some disks take for some binaries.
+    /// The prepared binary that this daemon process has verified.
+    ///
+    /// After a daemon restart, the file is verified again before a permit is requested. On a slow
+    /// disk, reading a large binary can outlast the permit's lease.
     pub verified: Option<Digest>,
-    /// The act that was asked to end early.
+    /// The ID of the effect for which `Action::Cancel` was sent.
     pub cancelled: Option<u64>,
-    /// No act is begun before this time.
+    /// The work does not continue before this time.
     pub retry_at_ms: u64,
-    /// The running binary is not copied before this time.
+    /// The earliest time to retry saving a copy of the running binary.
     pub keep_at_ms: u64,
-    /// For which generation's failed work the database was started again.
+    /// The generation after whose failure the database was already started once.
     pub brought_up: Option<Generation>,
-    /// When the group was last known to commit.
+    /// When the cluster was last known to commit.
     pub contact_ms: Option<u64>,
 }
 
 impl Memory {
+    /// Records an unplanned restart that `probe` revealed.
     pub fn restarted(&mut self, probe: &HealthProbe) {
         self.restarts.push((probe.at_ms, probe.database.digest));
         let surplus = self.restarts.len().saturating_sub(RESTARTS_KEPT);
         self.restarts.drain(..surplus);
     }
 
-    /// What plans go by: a database that crashes again and again is up most of the time. What another binary did is
-    /// not held against it.
+    /// Marks the probe as unhealthy if the database is in a crash loop.
+    ///
+    /// A crash-looping database is up most of the time, so plans would otherwise treat it as
+    /// healthy. Only crashes of the running binary count, so that a bad release cannot fail the
+    /// rollback that replaces it.
     pub fn judged(&self, mut probe: HealthProbe) -> HealthProbe {
         let own = self.restarts.iter();
         let own = own.filter(|(_, digest)| *digest == probe.database.digest);
@@ -92,7 +104,7 @@ impl Memory {
 }
 
 impl Host {
-    /// The machine of a daemon that starts with this ledger. Say `Input::Restarted` first.
+    /// Creates the state from a stored ledger. The first input must be `Input::Restarted`.
     pub fn new(ledger: Ledger) -> Self {
         Self {
             ledger,
@@ -100,7 +112,8 @@ impl Host {
         }
     }
 
-    /// How often to look at the database, and how long a look may take.
+    /// Returns the probe interval and the probe timeout. The plan's interval applies from
+    /// `Verifying` on.
     pub fn probe_pace(&self) -> (Millis, Millis) {
         let deadlines = self.ledger.work.as_ref().map(|work| &work.intent.deadlines);
         let proving = self
@@ -114,7 +127,7 @@ impl Host {
         }
     }
 
-    /// When, after `now_ms`, a wait ends by nothing but time; `None` while none does.
+    /// Returns the next time after `now_ms` at which a timed wait ends, if there is one.
     pub fn due_ms(&self, now_ms: u64) -> Option<u64> {
         let retry_ms = Some(self.memory.retry_at_ms);
         let times = [retry_ms, self.wait_ends_ms()].into_iter().flatten();

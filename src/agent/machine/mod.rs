@@ -1,6 +1,52 @@
-//! `advance`: one host's machine. Told what the log says, what was seen and what came of its actions, it says
-//! what to do next on this host. Pure: no clock, no disk, no socket, no chance, no runtime; the driver
-//! beside it runs the actions.
+//! The host agent's state machine, which decides what this host does next.
+//!
+//! The entry point is `advance`. It is pure: it uses no clock, disk, network, randomness or async
+//! runtime. `agent::driver` supplies its inputs and performs the actions that it returns, so tests
+//! and the dry run can run the same code against a model host.
+//!
+//! ```text
+//! Input                                         Action
+//! AppliedState (from the log) -+             +-> Persist                 (to disk)
+//! HealthProbe -----------------+ +---------+ +-> Propose, RequestPermit  (to the leader)
+//! EffectDone ------------------+>| advance |-+-> Run, Cancel             (to the executor)
+//! Tick, Contact, ... ----------+ +----+----+ +-> SetReady, HealthProbe
+//!                                     |
+//!                     Ledger (durable), Memory (volatile)
+//! ```
+//!
+//! The leader gives each node an *intent* (its desired state), numbered by an increasing
+//! *generation*. The host works only on the newest generation, and ends that work by reporting an
+//! *answer* (its result). Before each disruptive step it needs a *permit*, a short lease that the
+//! leader grants only if the safety checks still pass. An update or a rollback runs these steps:
+//!
+//! ```text
+//! Accepted
+//!    | drain permit
+//!    v
+//! Draining -> Flushing -> BackingUp -> Swapping ---- failure, revert, no permit,
+//!                                         |          or isolation before this point
+//!                                         | restart permit            |
+//! - - - - - - - - commit point - - - - - -|- - - - - -                v
+//!                                         | rename                Reverting
+//!                                         v                   (back in rotation)
+//! Soaking <- Rejoining <- Verifying <- Restarting                     |
+//!    |                                                                |
+//!    +---- success, or a failure after the rename ----> Answered <----+
+//! ```
+//!
+//! Before the commit point, the host can abandon the work and return the node to rotation
+//! unchanged. After it, a failure is only reported, and undoing the update takes a rollback, which
+//! is a new generation. Staging the release is a separate, earlier generation that needs no permit.
+//!
+//! | Modules | Role |
+//! |---|---|
+//! | `input`, `action` | The interface to the driver |
+//! | `ledger`, `memory` | Durable and volatile state |
+//! | `context`, `work` | One call of `advance`, and the dispatch to the current step |
+//! | `permits`, `probes`, `reports` | Generations and permits, health probes, outgoing reports |
+//! | `staging`, `drain`, `swap`, `verify`, `revert` | The steps |
+//! | `isolation`, `restore` | Recovery without a plan, for example after losing quorum |
+//! | `data_checks`, `data_loss` | Protection of client data |
 
 pub mod input;
 
@@ -46,13 +92,19 @@ pub use ledger::Ledger;
 pub use ledger::{Phase, Work};
 pub use memory::Host;
 
-/// One step of a host's machine: takes an input in and says what to do, in this order.
+/// Processes one input and returns the actions to perform, in order.
 ///
-/// - `Input::Restarted` comes first in the life of every daemon, when the executor's lock is held.
-/// - The ledger must be on disk before anything after `Action::Persist` is done.
-/// - At most one `Action::Run` is unanswered at any time, over all calls.
-/// - Nothing is queued: an input may be said again, and `Applied`, `HealthProbe`, `Contact` and `Tick` should be.
-/// - Nothing here panics, whatever the ledger holds.
+/// The caller must follow these rules:
+///
+/// - Pass `Input::Restarted` first, once the executor's lock is held. Otherwise an effect of the
+///   previous daemon could still be running (I7).
+/// - Sync the ledger before performing any action that follows `Action::Persist`. Otherwise a crash
+///   could leave an effect that the ledger does not record.
+/// - Pass `AppliedState`, `HealthProbe`, `Contact` and `Tick` periodically. The machine queues
+///   nothing, and repeating these inputs is safe.
+///
+/// At most one `Action::Run` is outstanding at any time, across all calls. This function does not
+/// panic, whatever the ledger contains.
 pub fn advance(host: &mut Host, input: Input, now: Now) -> Vec<Action> {
     turn::run(host, input, now)
 }

@@ -1,5 +1,10 @@
-//! What the log says is taken in here: a newer generation, a permit that was granted or not. Only a newer
-//! generation is ever accepted, and never while an older one still acts.
+//! Accepts new generations from the replicated state, and requests permits.
+//!
+//! A generation numbers the node's intents. The host accepts only a higher one, and never while an
+//! effect of the previous one is running, so that two generations cannot act at once (I7).
+//!
+//! A permit is a short lease to drain, restart or start the database. The leader repeats its safety
+//! checks before it grants one, so that a host cannot take its node down on an outdated decision.
 
 use super::action::{Action, Effect};
 use super::data_checks::DataEffect;
@@ -10,29 +15,32 @@ use crate::base::duration::Millis;
 use crate::base::limits::{PERMIT_LEASE, PERMIT_WAIT};
 use crate::fleet::intent::{Goal, Intent, Permit, PermitKind};
 
-/// A refused begin is asked for again after this: gates change within a second, not within a lap.
+/// The delay before a rejected permit is requested again. The safety checks change over about a
+/// second, so faster retries would not help.
 const ASK_PACE: Millis = Millis(1_000);
 
-/// Where a permit stands.
+/// The state of a permit request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Permitted {
-    /// In the log, for the newest attempt, and young enough to act on until `not_after_ms`.
+    /// The newest attempt is committed, and its lease is valid until `not_after_ms`.
     Granted {
         not_after_ms: u64,
     },
     Waiting,
-    /// Not granted, or not used, within `PERMIT_WAIT`.
+    /// The permit was not granted, or not used, within `PERMIT_WAIT`.
     Expired {
         reason: String,
     },
 }
 
 impl Turn<'_> {
+    /// Handles an update of the replicated state.
     pub fn see_applied(&mut self, applied: Applied) {
         if applied.sequence > self.ledger.sequence {
             self.forget_answered(&applied);
         }
-        // A host whose ledger is younger than the log goes on where the log is.
+        // If the ledger is behind the log, continue from the log's sequence number. The log would
+        // reject lower ones.
         self.ledger.sequence = self.ledger.sequence.max(applied.sequence);
         self.forget_reports(&applied);
         self.ledger.accepted = applied.accepted;
@@ -40,7 +48,7 @@ impl Turn<'_> {
         self.memory.applied = Some(applied);
     }
 
-    /// A person gave the work in hand other times.
+    /// Applies timeouts that an operator changed for the current work.
     fn take_times(&mut self, applied: &Applied) {
         let (Some(intent), Some(work)) = (&applied.intent, &mut self.ledger.work) else {
             return;
@@ -50,8 +58,11 @@ impl Turn<'_> {
         }
     }
 
-    /// This host reported more than its ledger holds: it was put back from an older copy. What has no open permit in the
-    /// log was answered since, or never begun, and none of it is done again.
+    /// Discards work from a ledger that was restored from an old copy, which shows in the log
+    /// having reports that the ledger lacks.
+    ///
+    /// Work without an open permit has since ended, or never started. Resuming it could restart a
+    /// serving database without a slot.
     fn forget_answered(&mut self, applied: &Applied) {
         let open = |work: &Work| {
             let mut open = applied.open.iter();
@@ -62,7 +73,8 @@ impl Turn<'_> {
         }
     }
 
-    /// Makes the newest generation this host's work, as soon as it may.
+    /// Makes the newest generation the current work, unless an effect, a restore or committed work
+    /// must finish first.
     pub fn adopt(&mut self) {
         let Some(applied) = self.newer() else {
             return;
@@ -82,13 +94,16 @@ impl Turn<'_> {
             .filter(|intent| intent.generation == applied.generation);
         match intent {
             Some(intent) => self.ledger.work = Some(Work::new(intent, self.now.ms)),
-            // The slot was released, or the plan's interest ended: nothing is asked for any more.
+            // The slot was released or the plan no longer needs the node, so revert without an
+            // answer.
             None if self.work().is_some_and(|work| !work.is_answered()) => self.put_back(None),
             None => {}
         }
     }
 
-    /// An act that only waits is not worth waiting for when its generation is over.
+    /// Cancels a download, drain wait or rehearsal whose generation is superseded, so that it does
+    /// not delay the next one. An isolated host also cancels a drain wait, to return the node to
+    /// rotation.
     pub fn cancel_if_superseded(&mut self) {
         let Some(flight) = &self.ledger.flight else {
             return;
@@ -121,7 +136,8 @@ impl Turn<'_> {
             .cloned()
     }
 
-    /// Past the boundary only this host's answer or a rollback ends the work.
+    /// Whether the new generation may replace the current work. After the commit point only a
+    /// rollback may, because anything else could abandon the node between the swap and the start.
     fn may_supersede(&self, applied: &Applied) -> bool {
         let supersedes = |goal: &Goal| match goal {
             Goal::Rollback { .. } => true,
@@ -135,7 +151,7 @@ impl Turn<'_> {
         ends_it || !bound
     }
 
-    /// The applied state speaks of the work in hand, and its plan is live.
+    /// Whether the replicated state is at this host's generation and its plan is active.
     pub fn is_live(&self) -> bool {
         self.memory
             .applied
@@ -143,7 +159,10 @@ impl Turn<'_> {
             .is_some_and(|applied| applied.live && applied.generation == self.ledger.newest)
     }
 
-    /// Asks for a permit, or says what came of it. A newer attempt makes every older one worthless.
+    /// Returns the state of the permit, and requests it if necessary.
+    ///
+    /// Only the newest attempt counts, and its lease runs from the time of the request. A host that
+    /// was frozen therefore cannot act on a permit whose safety checks are out of date.
     pub fn permit(&mut self, kind: PermitKind) -> Permitted {
         let Some(work) = &self.ledger.work else {
             return Permitted::Waiting;
@@ -212,6 +231,7 @@ impl Turn<'_> {
         })
     }
 
+    /// Records a rejection if it refers to the newest attempt.
     pub fn permit_refused(&mut self, permit: &Permit, reason: String) {
         let Some(work) = &mut self.ledger.work else {
             return;
@@ -228,12 +248,13 @@ impl Turn<'_> {
 }
 
 impl Work {
-    /// In a hard fork all take a step together, so the others get their time for the one before.
+    /// Returns how long to wait for a permit. In a hard fork all nodes take each step together, so
+    /// the wait includes the time that the others may need for the previous step.
     const fn permit_wait_ms(&self, kind: PermitKind) -> u64 {
         let deadlines = &self.intent.deadlines;
         let others = match kind {
             _ if !self.intent.hard_fork => 0,
-            // Nobody is served until the old ones are back.
+            // No node serves until the old binaries are running again, so do not wait longer.
             PermitKind::Start if self.goes_back() => 0,
             PermitKind::Drain => 0,
             PermitKind::Restart => deadlines.drain_grace.0.saturating_add(deadlines.drain.0),

@@ -1,5 +1,7 @@
-//! What is seen, and what an act's end says of the host without another look. What somebody else changed is
-//! recognised here; nothing is done about it.
+//! Updates the machine's view of the database from health probes and effect results.
+//!
+//! This module also detects external changes to the process or the binary. It only reports them;
+//! `isolation` decides whether to react.
 
 use super::action::Effect;
 use super::input::{Failure, Gave, HealthProbe, Process};
@@ -13,10 +15,12 @@ use crate::plans::progress::Step;
 use crate::plans::spec::Binary;
 
 impl Turn<'_> {
+    /// Handles a probe result.
     pub fn see(&mut self, probe: HealthProbe) {
         let newest = self.memory.probe.as_ref().map_or(0, |known| known.at_ms);
         self.memory.probe_asked = false;
-        // It began before this machine's last change, or before a look that is known already.
+        // Ignore a probe that started before the last effect ended, or before the stored probe. It
+        // would overwrite newer information.
         if probe.at_ms < self.memory.changed_ms || probe.at_ms < newest {
             return;
         }
@@ -29,6 +33,8 @@ impl Turn<'_> {
         self.memory.probe = Some(probe);
     }
 
+    /// Updates the health counters. From `Verifying` on, a probe counts as good only if it shows
+    /// the target.
     fn count(&mut self, probe: &HealthProbe) {
         let proving = self.work().and_then(|work| match work.phase {
             Phase::At(step) if step >= Step::Verifying => work.intent.goal.wants().cloned(),
@@ -47,7 +53,7 @@ impl Turn<'_> {
             memory.healthy_since_ms = None;
             memory.unhealthy_since_ms.get_or_insert(probe.at_ms);
         }
-        // Healthy and the right file: what is not good of it is its version.
+        // The right binary is running and healthy, so the mismatch must be its version.
         let wrong = proving.is_some_and(|wanted| {
             !good && probe.database.healthy && probe.database.digest == Some(wanted.digest)
         });
@@ -58,6 +64,7 @@ impl Turn<'_> {
         };
     }
 
+    /// Resets the health counters, so that probes of the old process cannot verify the new one.
     pub const fn count_anew(&mut self) {
         self.memory.good_probes = 0;
         self.memory.wrong_versions = 0;
@@ -65,7 +72,8 @@ impl Turn<'_> {
         self.memory.unhealthy_since_ms = None;
     }
 
-    /// A process, an executable or an installed file that this machine did not put there is a fact, once.
+    /// Reports, once, a change of the process, running binary or installed binary that this agent
+    /// did not make.
     fn notice_external_change(&mut self, probe: &HealthProbe) {
         let known = self.ledger.known.clone();
         let seen = &probe.database;
@@ -83,7 +91,7 @@ impl Turn<'_> {
         }
         if let (Some(runs), Some(ran)) = (seen.digest, known.digest)
             && runs != ran
-            // Our supervisor starts what is installed when the database ends by itself.
+            // After a crash, the built-in supervisor starts the installed binary. That is expected.
             && !(probe.process.is_some_and(|process| process.kept)
                 && known.installed.is_none_or(|installed| installed == runs))
         {
@@ -107,12 +115,14 @@ impl Turn<'_> {
         }
     }
 
-    /// A binary is good when it serves and is not on trial.
+    /// Records a healthy binary as the last good one. A binary that is still being verified or has
+    /// failed is excluded, because recovery could otherwise restore a bad release.
     fn remember_good(&mut self, probe: &HealthProbe) {
         let on_trial = self.work().is_some_and(|work| match &work.phase {
             Phase::At(step) => *step != Step::Staging,
             Phase::Answered { answer, .. } => {
-                // What a person put in the place of the one that failed is not.
+                // Only the binary that failed is excluded, not one that an operator installed
+                // instead.
                 let wanted = work.intent.goal.wants().map(|binary| binary.digest);
                 matches!(answer, Answer::Failed { .. })
                     && work.acted
@@ -120,7 +130,8 @@ impl Turn<'_> {
             }
             Phase::Accepted | Phase::PuttingBack(_) => false,
         });
-        // The old program ignored its stop. The next start is the new one's, and nothing may lead back from that.
+        // The old process ignored the stop during an irreversible update. The next start runs the
+        // new binary, so the old one must not become a recovery target again.
         let is_replaced = self.work().is_some_and(|work| match &work.intent.goal {
             Goal::Update {
                 target,
@@ -145,8 +156,11 @@ impl Turn<'_> {
         }
     }
 
-    /// Whatever goes back on this host, now or in a later plan, goes to the last good binary. An irreversible release is
-    /// that from its installation on, well or not: the one before could spoil its data.
+    /// Makes an irreversible release the last good binary as soon as it is installed, even if it is
+    /// unhealthy.
+    ///
+    /// Recovery and later rollbacks on this host return to the last good binary, and the previous
+    /// one could corrupt the migrated data.
     pub fn remember_irreversible(&mut self, installed: Digest) {
         if let Some(Goal::Update {
             target,
@@ -161,7 +175,7 @@ impl Turn<'_> {
         }
     }
 
-    /// What an act's end tells for certain.
+    /// Updates the ledger and the stored probe with what a successful effect guarantees.
     pub fn remember(&mut self, act: &Effect, result: &Result<Gave, Failure>) {
         let Ok(gave) = result else {
             return;
@@ -221,7 +235,8 @@ impl Turn<'_> {
         }
     }
 
-    /// A look young enough to disrupt on.
+    /// Returns a probe that is recent enough to justify a disruptive step. Otherwise requests a new
+    /// one.
     pub fn recent_probe(&mut self) -> Option<HealthProbe> {
         let now_ms = self.now.ms;
         let recent = self
@@ -233,11 +248,12 @@ impl Turn<'_> {
         recent
     }
 
-    /// The group has committed since this daemon started.
+    /// Whether the cluster is known to have committed since this daemon started.
     pub fn has_heard_the_log(&self) -> bool {
         self.memory.contact_ms > Some(self.memory.started_ms)
     }
 
+    /// Whether the host has seen no commit for `ISOLATED_AFTER`.
     pub fn is_isolated(&self) -> bool {
         self.memory
             .contact_ms
@@ -246,7 +262,7 @@ impl Turn<'_> {
 }
 
 impl HealthProbe {
-    /// Healthy with this binary's version, and it is this binary.
+    /// Whether the database is healthy and runs `wanted`, by both digest and version.
     pub fn serves(&self, wanted: &Binary) -> bool {
         self.database.serves(wanted)
     }
@@ -255,7 +271,7 @@ impl HealthProbe {
         self.process.is_none()
     }
 
-    /// What runs, if it is healthy.
+    /// Returns the running binary if the database is healthy.
     pub fn healthy_binary(&self) -> Option<Binary> {
         let database = &self.database;
         match (&database.version, database.digest) {
@@ -267,6 +283,7 @@ impl HealthProbe {
         }
     }
 
+    /// Summarizes the probe for an error message.
     pub fn describe(&self) -> String {
         let why = self.detail.as_deref().unwrap_or("no reason was given");
         match &self.database {

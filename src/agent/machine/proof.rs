@@ -1,5 +1,8 @@
-//! After the restart: Verifying, Rejoining, Soaking. The database proves that it serves as the wanted version
-//! before traffic comes back, and that it stays so before the slot is given up.
+//! The steps after the restart: `Verifying`, `Rejoining` and `Soaking`.
+//!
+//! The database must be healthy at the expected version before the node returns to rotation. It
+//! must then stay healthy before the host reports success, which frees the node's slot for the next
+//! update. This keeps a bad release from reaching clients or further nodes.
 
 use std::collections::BTreeMap;
 
@@ -14,30 +17,35 @@ use crate::fleet::intent::Goal;
 use crate::fleet::observation::Rejoin;
 use crate::plans::progress::Step;
 
-/// Heartbeats between databases come every few seconds.
+/// The interval between peer queries. Databases exchange heartbeats every few seconds.
 const PEERS_PACE: Millis = Millis(500);
 const PEERS_TIMEOUT: Millis = Millis(2_000);
-/// Aegis greets its peers after two seconds and then every five. Where people must sign in, it refuses its own peers, and
-/// their lists stay empty for ever.
+/// How long to wait for any peer to list this node before relying on the node's own health.
+///
+/// Aegis contacts its peers after two seconds and then every five. If authentication is enabled, it
+/// rejects its own peers and their lists stay empty.
 const LISTED_WITHIN: Millis = Millis(10_000);
-/// Of a new binary, after which it is given up at once.
+/// This many crashes fail verification immediately, without waiting for the timeout.
 const CRASHES_MAX: u64 = 3;
-/// Before an undrain that failed is tried again.
+/// The delay before a failed undrain is retried.
 const UNDRAIN_PACE: Millis = Millis(1_000);
-/// Before the host's checks are asked again, and for one of them to answer.
+/// The delay before the host checks are run again.
 const CHECK_PACE: Millis = Millis(2_000);
 const CHECK_TIMEOUT: Millis = Millis(10_000);
 
 impl Turn<'_> {
+    /// Waits for enough consecutive healthy probes at the expected version, then runs the data
+    /// checks.
     pub fn verifying(&mut self, work: &Work, probe: &HealthProbe) -> Flow {
         let deadlines = &work.intent.deadlines;
-        // Zero successes would be no check at all.
+        // Require at least one, because zero would disable verification.
         let enough = deadlines.health_successes.max(1);
         if self.memory.good_probes >= enough {
             if let Some(flow) = self.verify_data(work) {
                 return flow;
             }
-            // An undrain that fails is tried again when the others see it.
+            // Return to rotation early if the database needs no peers. `Rejoining` retries a failed
+            // undrain.
             let is_due = probe.serves_alone && work.failure.is_none();
             if is_due && !self.waits_for_others(work) {
                 if self.ledger.drained {
@@ -67,7 +75,7 @@ impl Turn<'_> {
             };
             return self.fail(Step::Verifying, Class::VersionMismatch, detail);
         }
-        // A look that is good now gets its chance to be followed by others.
+        // Do not time out in the middle of a run of healthy probes.
         if self.elapsed(work.since_ms) >= deadlines.verify.0 && self.memory.good_probes == 0 {
             let class = if self.memory.wrong_versions > 0 {
                 Class::VersionMismatch
@@ -84,7 +92,8 @@ impl Turn<'_> {
         Flow::Wait
     }
 
-    /// By what was seen here, and by its manager's count: what ends at its start is seldom seen alive.
+    /// Counts the crashes during verification. It also uses the process manager's count, because
+    /// probes rarely see a process that exits at startup.
     fn crashes(&mut self, work: &Work, probe: &HealthProbe) -> u64 {
         let seen = self.memory.restarts.iter();
         let seen = seen.filter(|(at_ms, _)| *at_ms > work.since_ms).count();
@@ -93,7 +102,8 @@ impl Turn<'_> {
         (seen as u64).max(count.saturating_sub(before))
     }
 
-    /// Parts: seen by a peer; undrained; ready and settled.
+    /// Returns the node to rotation. The parts are: 0, wait until a peer sees the node; 1, undrain;
+    /// 2, become ready and wait for `ready_settle`.
     pub fn rejoining(&mut self, work: &Work, probe: &HealthProbe) -> Flow {
         let deadlines = &work.intent.deadlines;
         if let Some(flow) = self.fail_if_sick(work, probe) {
@@ -140,19 +150,22 @@ impl Turn<'_> {
         }
     }
 
-    /// No client reaches the new release before all of a hard fork have proven themselves.
+    /// Whether a hard fork must keep this node out of rotation until every node is verified.
+    /// Otherwise clients could write to a release that is rolled back because another node fails to
+    /// start it.
     fn waits_for_others(&self, work: &Work) -> bool {
         let applied = self.memory.applied.as_ref();
         let behind = applied.is_none_or(|applied| applied.others_behind);
         work.intent.hard_fork && !work.goes_back() && behind
     }
 
+    /// Accepts the node's own health as evidence that it has rejoined.
     fn own_evidence(&mut self) -> Flow {
         self.change(|work| work.rejoin = Some(Rejoin::Own));
         self.next_part()
     }
 
-    /// Traffic comes back; from here the time to settle counts.
+    /// Makes the node ready and starts the `ready_settle` timer.
     fn settle(&mut self) -> Flow {
         let now_ms = self.now.ms;
         self.set_ready(true);
@@ -164,7 +177,8 @@ impl Turn<'_> {
         Flow::Again
     }
 
-    /// While the database is down the answer is the mark, afterwards it is the evidence.
+    /// Handles the peers' `last_seen` times. While the database is down they become the baseline.
+    /// In `Rejoining`, a later time shows that the node has rejoined.
     pub fn peers_answered(&mut self, peers: BTreeMap<String, Option<u64>>) {
         let Some(work) = &mut self.ledger.work else {
             return;
@@ -186,7 +200,7 @@ impl Turn<'_> {
                     work.rejoin = Some(Rejoin::Peers);
                 }
                 (Some(_), _) => {}
-                // It could not be asked before, so its first word is the mark.
+                // This peer was not reachable earlier, so its first response is the baseline.
                 (None, _) => {
                     marks.insert(peer, seen);
                 }
@@ -197,7 +211,7 @@ impl Turn<'_> {
         }
     }
 
-    /// Healthy for long enough, and nothing that the host checks speaks against it.
+    /// Waits until the database has been healthy for a full soak period, then runs the host checks.
     pub fn soaking(&mut self, work: &Work, probe: &HealthProbe) -> Flow {
         let deadlines = &work.intent.deadlines;
         if let Some(flow) = self.fail_if_sick(work, probe) {
@@ -218,19 +232,24 @@ impl Turn<'_> {
             return Flow::Wait;
         }
         if self.elapsed(probe.at_ms) > HEALTH_AGE_MAX.0 {
-            // This host slept: what it knew says nothing about now.
+            // The probe is stale, so the host may have been suspended. Do not report success on old
+            // data.
             self.ask_probe();
             return Flow::Wait;
         }
-        // The old release has proven itself.
+        // A rollback skips the host checks, so that a broken check cannot block it. Part 1 means
+        // that they passed.
         if goes_back || work.part > 0 {
             return self.succeed(work);
         }
         self.checked(work)
     }
 
-    /// A check that says no has as long to change its mind as a database that is sick. One that gives no answer is asked
-    /// until it does: a release is neither good nor bad for it, and no further node is taken meanwhile.
+    /// Runs the host checks and handles their failures.
+    ///
+    /// A failing check gets the same grace period as an unhealthy database. A check that gives no
+    /// result is retried indefinitely, and the node keeps its slot. An outage of the check
+    /// therefore neither rolls back a good release nor lets a bad one continue.
     fn checked(&mut self, work: &Work) -> Flow {
         let Some(failure) = &work.failure else {
             return self.run_for_work(Effect::Check {
@@ -247,12 +266,14 @@ impl Turn<'_> {
         let says_no = failure.kind == FailureKind::Lasting;
         self.change(|work| {
             work.failure = None;
-            // Silence says nothing of the release, and uses up none of its time.
+            // A missing result says nothing about the release, so it restarts the grace period.
             work.tries = if says_no { work.tries } else { 0 };
         });
         Flow::Again
     }
 
+    /// Fails the work if the database has been unhealthy for longer than `health_grace`. This needs
+    /// a recent probe, so that a suspended host does not fail a node on old data.
     fn fail_if_sick(&mut self, work: &Work, probe: &HealthProbe) -> Option<Flow> {
         let Phase::At(step) = work.phase else {
             return None;
@@ -268,13 +289,13 @@ impl Turn<'_> {
     }
 }
 
-/// A peer could be asked before the database came back.
+/// Whether any peer has provided a baseline.
 fn is_marked(work: &Work) -> bool {
     work.marks.as_ref().is_some_and(|marks| !marks.is_empty())
 }
 
-/// Some peer lists this node at all. With users configured Aegis peers list nobody; then their silence is no
-/// evidence against it.
+/// Whether any peer lists this node. With authentication enabled, Aegis lists no peers at all, and
+/// treating that as a failure would fail every update.
 fn listed_ever(marks: Option<&BTreeMap<String, Option<u64>>>) -> bool {
     marks.is_some_and(|marks| marks.values().any(Option::is_some))
 }

@@ -1,5 +1,8 @@
-//! Every way out: the install path as the file of the running process, nothing prepared, undrained, ready. Also
-//! outside any work nothing stays drained.
+//! Reverts a node to service, and cleans up when there is no work.
+//!
+//! Work that ends without a restart goes through the `Reverting` phase. It reinstalls the running
+//! binary if necessary, removes the prepared file, undrains the node and makes it ready. `clean_up`
+//! does the same outside any work, so that no healthy node stays drained (I11).
 
 use super::action::{Effect, Source};
 use super::data_checks::DataEffect;
@@ -14,13 +17,14 @@ use crate::plans::deadlines::Deadlines;
 
 const PACE: Millis = Millis(1_000);
 const KEEP_PACE: Millis = Millis(60_000);
-/// Then the answer is given all the same; what is still drained is undrained later, outside the work.
+/// A part is skipped after this many failures, so that it cannot block the answer. `clean_up`
+/// retries a skipped undrain later.
 const TRIES_MAX: u32 = 3;
-/// A failed node is rolled back at once, or waits for a person; in the first case it must not take traffic
-/// in between.
+/// How long a failed node must be healthy before it returns to rotation while its plan is active.
+/// The leader may be about to roll it back, and it must not serve clients in between.
 const AFTER_FAILURE: Millis = RECONNECT_GRACE;
 
-/// Parts of putting back, in order.
+/// The values of `Work::part` after each part of a revert, in order.
 const FILE_PREPARED: u8 = 1;
 const FILE_BACK: u8 = 2;
 const KEPT_UP: u8 = 3;
@@ -33,6 +37,7 @@ impl Turn<'_> {
         Flow::Again
     }
 
+    /// Starts a revert. `answer`, if any, is reported when the node is back in rotation.
     pub fn put_back(&mut self, answer: Option<Answer>) {
         let now_ms = self.now.ms;
         self.memory.retry_at_ms = 0;
@@ -45,6 +50,7 @@ impl Turn<'_> {
         });
     }
 
+    /// Runs the next part of a revert.
     pub fn putting_back(
         &mut self,
         work: &Work,
@@ -74,7 +80,8 @@ impl Turn<'_> {
         }
     }
 
-    /// Only a rename of this machine is undone: what other hands installed is theirs.
+    /// Reinstalls the running binary if this agent replaced the installed one. An external change
+    /// is never overwritten here.
     fn file_back(&mut self, part: u8, probe: &HealthProbe) -> Flow {
         let Some(running) = probe.database.digest.filter(|_| self.ledger.swapped) else {
             self.change(|work| work.part = FILE_BACK);
@@ -103,8 +110,10 @@ impl Turn<'_> {
         })
     }
 
-    /// After a swap a stop may have been asked for and not obeyed: the supervisor then lets the old process end
-    /// whenever it does, and starts nothing after it. It is told that the database is wanted up.
+    /// After a swap, tells the supervisor that the database should be running.
+    ///
+    /// An earlier stop may have had no effect on the process. It would remain the supervisor's
+    /// desired state, and the database would stay down after its next exit.
     fn kept_up(&mut self) -> Flow {
         if !self.ledger.swapped {
             return self.next_part();
@@ -119,6 +128,7 @@ impl Turn<'_> {
         }
     }
 
+    /// Retries a failed part after a delay, or skips it after `TRIES_MAX` failures.
     fn put_back_failed(&mut self, work: &Work) -> Flow {
         if work.tries >= TRIES_MAX {
             let skip = match work.part {
@@ -137,9 +147,11 @@ impl Turn<'_> {
         Flow::Again
     }
 
+    /// Makes the node ready and reports the answer.
     fn out_again(&mut self, work: &Work, answer: Option<&Answer>) -> Flow {
         let answer = match answer {
-            // Found before the node was put back; its report must show it still.
+            // These answers claim a healthy database, but were chosen before the revert. Check
+            // again, because the log treats such an answer with an unhealthy database as a failure.
             Some(Answer::AlreadyThere | Answer::RolledBack { .. } | Answer::Recovered) => {
                 let Some(probe) = self.fresh_probe() else {
                     return Flow::Wait;
@@ -162,7 +174,8 @@ impl Turn<'_> {
         Flow::Again
     }
 
-    /// Outside any work nothing lies prepared, and a healthy database is neither drained nor kept from traffic.
+    /// Runs when there is no unfinished work. Removes any prepared file and returns a healthy
+    /// database to rotation.
     pub fn tidy(&mut self, probe: &HealthProbe) -> Flow {
         if let Some(flow) = self.bring_up(probe) {
             return flow;
@@ -170,7 +183,8 @@ impl Turn<'_> {
         if self.ledger.prepared.is_some() {
             return self.run(Owner::Tidying, Effect::RemovePrepared);
         }
-        // It may be the last one on its release.
+        // In an unfinished hard fork, this node may be the only one on its release, so it must not
+        // serve.
         let is_kept_away = self.is_amid_cutover() || self.ledger.missing_data.is_some();
         let tidy = !self.ledger.drained && self.ledger.ready && !self.ledger.holds_writes;
         if is_kept_away || tidy || !probe.database.healthy {
@@ -198,8 +212,11 @@ impl Turn<'_> {
         Flow::Wait
     }
 
-    /// A database ignored its stop, so that its way back failed; a day later it crashed. Its supervisor had been told
-    /// to stop it, and nobody had work for the node any more: it stayed down. So it is started once.
+    /// Starts the database, once, if it is down after a failed update or rollback whose plan has
+    /// ended.
+    ///
+    /// A database can ignore a stop, which fails the work, and then crash much later. The
+    /// supervisor was told to stop it and no plan covers the node, so it would otherwise stay down.
     fn bring_up(&mut self, probe: &HealthProbe) -> Option<Flow> {
         let abandoned = self.failed_past_boundary() && !self.is_live() && !self.is_amid_cutover();
         let down = probe.process.is_none() && !probe.managed.is_held && !self.awaits_restore(probe);
@@ -214,8 +231,8 @@ impl Turn<'_> {
         Some(self.run(Owner::Tidying, self.unplanned_start(digest)))
     }
 
-    /// What runs well is kept from the first start on: whatever becomes of the installed file, the database can be
-    /// started again.
+    /// Saves a copy of the running binary once it is known to be good. The database can then be
+    /// started again even if the installed file is replaced or deleted.
     fn keep_good(&mut self, probe: &HealthProbe) -> Option<Flow> {
         let good = self.ledger.good.as_ref()?.digest;
         let is_due = self.ledger.kept != Some(good) && self.now.ms >= self.memory.keep_at_ms;
@@ -235,7 +252,7 @@ impl Turn<'_> {
             {
                 self.ledger.missing_data = Some(failure.detail.clone());
             }
-            // A full disk stays full for a while, and nothing waits for this.
+            // Retry slowly. A full disk stays full for a while, and nothing waits for this copy.
             (Effect::BackUp { .. }, Err(_)) => {
                 self.memory.keep_at_ms = self.now.ms.saturating_add(KEEP_PACE.0);
             }
@@ -243,6 +260,7 @@ impl Turn<'_> {
         }
     }
 
+    /// Returns the current work's timeouts, or the defaults if there is no work.
     pub fn deadlines(&self) -> Deadlines {
         self.work()
             .map(|work| work.intent.deadlines.clone())

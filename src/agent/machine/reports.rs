@@ -1,5 +1,8 @@
-//! Reports: numbered, kept until the log shows them, sent one at a time and in order. An answer is said again
-//! when the database changes after it, because a healed one may free its slot.
+//! Sends the host's reports to the Raft log.
+//!
+//! Reports are numbered, stored in the ledger's outbox, and sent one at a time until the log shows
+//! them. The answer (the result of a generation) is reported again if the database changes
+//! afterwards, because a recovered database can free the node's slot in the disruption budget.
 
 use super::action::Action;
 use super::input::Applied;
@@ -10,15 +13,17 @@ use crate::base::ids::Generation;
 use crate::fleet::observation::{Answer, Database, Notice, Observation, Report};
 use crate::plans::progress::Step;
 
-/// A commit takes milliseconds; a second without one means that the report was lost.
+/// A commit takes milliseconds, so a report that is not applied within this time is presumed lost.
 const RESEND: Millis = Millis(1_000);
-/// Health that flaps faster is not worth an entry in the log.
+/// Changes that last less than this are not reported, so that flapping health cannot flood the log.
 const DEBOUNCE: Millis = Millis(1_000);
-/// Steps of a few generations; only an isolated host comes near it, and its oldest words say least.
+/// Enough for the steps of a few generations, so only an isolated host reaches it. The oldest step
+/// report or notice is then dropped.
 const OUTBOX_MAX: usize = 64;
 
 impl Turn<'_> {
-    /// The database at the last look, with what only this machine knows.
+    /// Returns the database state from the latest probe, marked as drained if the agent holds the
+    /// node out of rotation.
     pub fn database(&self) -> Database {
         let seen = self
             .memory
@@ -30,6 +35,7 @@ impl Turn<'_> {
         database
     }
 
+    /// Numbers a report and adds it to the outbox.
     pub fn report(&mut self, report: Report) {
         let generation = match (&report, self.work()) {
             (Report::Noticed(_), _) | (_, None) => self.newest_known(),
@@ -55,7 +61,7 @@ impl Turn<'_> {
         }
     }
 
-    /// The newest generation's work has ended.
+    /// Ends the current work and reports its result.
     pub fn answer(&mut self, answer: Answer) {
         let database = self.database();
         let Some(work) = &mut self.ledger.work else {
@@ -71,7 +77,8 @@ impl Turn<'_> {
         self.report(Report::Answered { answer, acted });
     }
 
-    /// Says again, or says first, what changed by itself. Work in hand reports its own steps.
+    /// Reports a change in the database's state, by repeating the answer or with a notice. Does
+    /// nothing during an update's steps or a revert, which send their own reports.
     pub fn report_changes(&mut self) {
         let (Some(_), Some(_)) = (&self.memory.applied, &self.memory.probe) else {
             return;
@@ -104,8 +111,8 @@ impl Turn<'_> {
         }
     }
 
-    /// With a new number, and in the place of the same answer that may still be under way: whichever of the
-    /// two is applied last is the newer one.
+    /// Reports the answer again with a new sequence number, and removes any pending copy. An old
+    /// copy that is already in transit has a lower number, so it cannot overwrite the new one.
     fn answer_again(&mut self, answer: Answer, acted: bool) {
         let now = self.database();
         let Some(work) = &mut self.ledger.work else {
@@ -122,6 +129,7 @@ impl Turn<'_> {
         self.report(Report::Answered { answer, acted });
     }
 
+    /// Whether the work belongs to the newest generation. The log rejects an answer to any other.
     fn answer_counts(&self) -> bool {
         self.work()
             .is_some_and(|work| work.intent.generation == self.newest_known())
@@ -134,7 +142,8 @@ impl Turn<'_> {
             .max(self.ledger.newest)
     }
 
-    /// One at a time: the log takes a lower number than the newest for a repetition.
+    /// Sends the oldest pending report. Only one is sent at a time, because the log would reject a
+    /// report as a duplicate if a later one overtook it.
     pub fn send_reports(&mut self) {
         let (Some(_), Some(oldest)) = (&self.memory.applied, self.ledger.outbox.first()) else {
             return;
@@ -150,11 +159,13 @@ impl Turn<'_> {
         }
     }
 
-    /// What the log shows, or does not want any more, is not said again.
+    /// Drops reports that the log has applied or that belong to an older generation. Notices move
+    /// to the new generation instead.
     pub fn forget_reports(&mut self, applied: &Applied) {
         self.ledger.outbox.retain_mut(|kept| {
             let notice = matches!(kept.report, Report::Noticed(_));
-            // Its number stays: the log never took it under the older generation.
+            // The sequence number can stay, because the log never applied it under the old
+            // generation.
             if notice && kept.generation < applied.generation {
                 kept.generation = applied.generation;
             }
@@ -162,7 +173,8 @@ impl Turn<'_> {
         });
     }
 
-    /// A refused word is dropped, but for those on which the log waits: it may take them later.
+    /// Drops a rejected report, unless the plan is waiting for it. Such a report may be accepted
+    /// later, and dropping it would stall the plan.
     pub fn report_refused(&mut self, sequence: u64) {
         let applied = self.memory.applied.clone();
         self.ledger.outbox.retain(|kept| {

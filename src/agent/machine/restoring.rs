@@ -1,5 +1,7 @@
-//! A host puts the last good binary back by itself, step by step, and undoes that where its database heals before it is
-//! stopped. When it may, `alone` says.
+//! Restores the last good binary outside a plan. `isolation` decides when this is allowed.
+//!
+//! The restore prepares the binary, swaps it in, stops the database and starts it again. If the
+//! database recovers before the stop, the restore is abandoned and the swap is undone.
 
 use super::action::{Effect, Source};
 use super::input::{Failure, Gave, HealthProbe};
@@ -9,12 +11,15 @@ use crate::base::digest::Digest;
 use crate::fleet::observation::{Notice, Report};
 use crate::plans::spec::Binary;
 
-/// Parts of restoring, in order: a manager that starts the database at once must find the right file.
+/// The values of `part` after each part of a restore, in order. The swap precedes the stop, so that
+/// a process manager that restarts the database immediately runs the restored binary.
 const PREPARED: u8 = 1;
 const SWAPPED: u8 = 2;
 const STOPPED: u8 = 3;
 
 impl Turn<'_> {
+    /// Starts a restore, unless there is no target, it is already installed, or it would discard
+    /// client writes.
     pub fn begin_restoring(&mut self, probe: &HealthProbe, target: Option<Binary>) -> Flow {
         let digest = target.map(|target| target.digest);
         let helps = digest.filter(|digest| probe.database.installed != Some(*digest));
@@ -26,9 +31,11 @@ impl Turn<'_> {
         Flow::Again
     }
 
+    /// Runs the next part of a restore.
     pub fn restore(&mut self, part: u8, digest: Digest) -> Flow {
         if part == PREPARED || part == SWAPPED {
-            // It may have healed meanwhile, and have clients. Without a slot nothing that serves is stopped.
+            // The database may have recovered and have clients. Stopping it without a slot could
+            // exceed the disruption budget.
             let Some(probe) = self.recent_probe() else {
                 return Flow::Wait;
             };
@@ -51,7 +58,7 @@ impl Turn<'_> {
         self.run(Owner::Alone, act)
     }
 
-    /// The install path gets the file that runs again.
+    /// Reinstalls the running binary after an abandoned restore.
     pub fn undo(&mut self, part: u8, digest: Digest) -> Flow {
         let installed = self
             .memory
@@ -66,6 +73,7 @@ impl Turn<'_> {
         self.run(Owner::Alone, act)
     }
 
+    /// Returns the next effect that installs `digest`: first the prepare, then the swap.
     fn put_in_place(&mut self, part: u8, digest: Digest, from: Source) -> Effect {
         if part < PREPARED {
             self.ledger.prepared = Some(digest);
@@ -84,10 +92,12 @@ impl Turn<'_> {
         }
     }
 
+    /// Handles the result of a recovery effect, and reports the outcome when the recovery ends.
     pub fn alone_done(&mut self, act: &Effect, result: &Result<Gave, Failure>) {
         if let Some(Alone::Undoing { part, digest }) = self.ledger.alone {
             let part = part.saturating_add(1);
-            // Where that fails its database has ended, or the files differ, which `status` tells.
+            // Give up on a failure. Either the process has exited, or `status` shows that the
+            // installed and running binaries differ.
             self.ledger.alone = result.is_ok().then_some(Alone::Undoing { part, digest });
             return;
         }
@@ -122,7 +132,8 @@ impl Turn<'_> {
         if restoring.is_some() {
             self.ledger.alone = Some(Alone::Restored);
         }
-        // What somebody else changed is told anew where it is no longer as it was told.
+        // With a quorum, the restore undid an external change, so it is reported as a follow-up to
+        // that change.
         self.report(Report::Noticed(match self.is_isolated() {
             true => Notice::ActedIsolated {
                 detail: format!("while it had no quorum, this host {did}"),

@@ -1,5 +1,7 @@
-//! Staging: preflight says what this node goes back to, then the new binary is fetched and verified. Disrupts
-//! nothing and needs no permit.
+//! The `Staging` step: run the preflight checks, report the rollback target, and download and
+//! verify the new binary.
+//!
+//! Staging does not disrupt the database, so it needs no permit from the leader.
 
 use super::action::Effect;
 use super::input::{Failure, FailureKind, HealthProbe};
@@ -14,15 +16,16 @@ use crate::plans::deadlines::InFlight;
 use crate::plans::progress::Step;
 use crate::plans::spec::Binary;
 
-/// Hashing the installed file takes its time after a start.
+/// How long to wait for the installed binary's digest, which takes time to compute after the daemon
+/// starts.
 const INSTALLED_WAIT: Millis = Millis(30_000);
-/// Doubles from a second to a minute: an origin that restarts is back soon, one that is gone is not asked
-/// every second by every host.
+/// The retry delay doubles from one second up to this limit. An origin that restarts is retried
+/// soon, and one that is down is not polled every second by every host.
 const BACKOFF_MAX: Millis = Millis(60_000);
 
-/// Preflight is done.
+/// `Work::part` after the preflight checks.
 const PREFLIGHT: u8 = 1;
-/// The file lies verified.
+/// `Work::part` after the binary is stored and verified.
 const LIES: u8 = 2;
 
 impl Turn<'_> {
@@ -46,6 +49,8 @@ impl Turn<'_> {
         }
     }
 
+    /// Checks that the node can be updated and rolled back, and reports its rollback target.
+    /// Failing here keeps such problems from surfacing after the node is drained.
     fn preflight(
         &mut self,
         work: &Work,
@@ -53,7 +58,8 @@ impl Turn<'_> {
         target: &Binary,
         allow_drift: bool,
     ) -> Flow {
-        // Somebody may have edited the database's unit a moment ago, and typed this because of it.
+        // Use a probe from after the plan started. An operator may have just edited the database's
+        // unit and started the plan for that reason.
         if probe.at_ms < work.since_ms {
             self.ask_probe();
             return Flow::Wait;
@@ -75,7 +81,8 @@ impl Turn<'_> {
             );
             return self.fail(Step::Staging, Class::StagingFailed, detail);
         }
-        // A way back is not refused: a plan may have stopped it there itself.
+        // Do not restart a database that an operator stopped. A rollback is exempt, because a plan
+        // may have caused the stop.
         let goes_back = matches!(work.intent.goal, Goal::Stage { url: None, .. });
         let forward = work.intent.restart || !goes_back;
         if probe.managed.is_held && probe.process.is_none() && forward {
@@ -101,6 +108,7 @@ impl Turn<'_> {
         self.choose_next_part(work, probe, target)
     }
 
+    /// Decides, after the preflight checks, whether the target still has to be fetched.
     fn choose_next_part(&mut self, work: &Work, probe: &HealthProbe, target: &Binary) -> Flow {
         let seen = &probe.database;
         let restarts = work.intent.restart || !probe.serves(target);
@@ -125,6 +133,8 @@ impl Turn<'_> {
         Flow::Again
     }
 
+    /// Downloads the target, or checks the saved copy if there is no URL. Transient failures are
+    /// retried until the staging timeout.
     fn fetch(
         &mut self,
         work: &Work,
@@ -170,7 +180,9 @@ impl Turn<'_> {
         })
     }
 
-    /// Hosts that failed together do not come back together: up to a quarter more, fixed by name and try.
+    /// Returns the exponential backoff plus up to 25% jitter, so that hosts that failed together do
+    /// not retry together. The jitter is a hash of the node, generation and attempt, which keeps
+    /// the machine deterministic.
     fn backoff_ms(&self, work: &Work) -> u64 {
         let doubled = 1_000_u64
             .checked_shl(work.tries.saturating_sub(1).min(16))

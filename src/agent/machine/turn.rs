@@ -1,5 +1,7 @@
-//! One turn of the machine: an input is taken in, the work is driven as far as it goes, reports go out.
-//! What the work is stands in the files beside this one; here is only the frame and its small tools.
+//! One call of `advance`: handle the input, drive the work as far as possible, and send reports.
+//!
+//! This file has the main loop and shared helpers. The sibling modules add the individual steps as
+//! further methods of `StepContext`.
 
 use super::action::{Action, Effect};
 use super::input::{Done, HealthProbe, Input, Now};
@@ -8,10 +10,11 @@ use super::memory::{Host, Memory};
 use crate::fleet::observation::{Notice, Report};
 use crate::plans::progress::Step;
 
-/// The work moves on at most this often in one turn: more than its steps have parts, so that an endless
-/// circle ends the turn instead of the daemon.
+/// The maximum number of transitions in one call. It exceeds what any work needs, and keeps an
+/// accidental cycle from hanging the daemon.
 const MOVES_MAX: u32 = 64;
 
+/// The state, the current time and the collected actions for one call of `advance`.
 pub(super) struct Turn<'a> {
     pub ledger: &'a mut Ledger,
     pub memory: &'a mut Memory,
@@ -19,13 +22,14 @@ pub(super) struct Turn<'a> {
     pub out: Vec<Action>,
 }
 
-/// Whether the work can go on within this turn.
+/// Whether the work can make another transition in this call, or must wait for an input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Flow {
     Again,
     Wait,
 }
 
+/// Implements `advance`. Puts `Action::Persist` first if the ledger changed.
 pub(super) fn run(host: &mut Host, input: Input, now: Now) -> Vec<Action> {
     let mut before = host.ledger.clone();
     let mut turn = Turn {
@@ -48,7 +52,7 @@ pub(super) fn run(host: &mut Host, input: Input, now: Now) -> Vec<Action> {
         turn.send_reports();
     }
     let mut actions = turn.out;
-    // That the log has answered reports is worth no sync: it tells the next daemon as well.
+    // Removing acknowledged reports needs no fsync. After a crash, the log acknowledges them again.
     if before.outbox.ends_with(&host.ledger.outbox) {
         before.outbox.clone_from(&host.ledger.outbox);
     }
@@ -59,8 +63,10 @@ pub(super) fn run(host: &mut Host, input: Input, now: Now) -> Vec<Action> {
 }
 
 impl Turn<'_> {
-    /// Times of another boot are worth nothing: deadlines start over, and a permit that was asked for before is asked for
-    /// again.
+    /// Resets the stored times after a reboot, which restarts the boot-time clock.
+    ///
+    /// Timeouts start over and any permit is requested again. Otherwise a lease from the previous
+    /// boot could appear to be valid.
     fn carry_over_boot(&mut self) {
         if self.ledger.boot == Some(self.now.boot) {
             return;
@@ -95,7 +101,8 @@ impl Turn<'_> {
         }
     }
 
-    /// Whatever was in flight may have been done or not: it is looked at, never assumed.
+    /// Handles a daemon start. An effect that was in flight may or may not have happened, so
+    /// whatever it could have changed is probed again and is not reported as an external change.
     fn restart(&mut self) {
         *self.memory = Memory {
             awake: true,
@@ -119,7 +126,8 @@ impl Turn<'_> {
                 work.part = 0;
             }
         }
-        // The daemon before may have written that down, and died before any balancer heard it.
+        // Restart the drain grace period. The previous daemon may have persisted `ready = false`
+        // and crashed before any load balancer noticed.
         if !self.ledger.ready {
             self.ledger.unready_ms = self.now.ms;
         }
@@ -140,7 +148,8 @@ impl Turn<'_> {
         }
     }
 
-    /// One move of whatever is due now. Nothing begins while an act is in flight.
+    /// Makes one transition. Nothing starts while an effect is in flight, so that two effects or
+    /// generations never act on the host at once (I7).
     fn drive(&mut self) -> Flow {
         if self.ledger.flight.is_some() {
             self.cancel_if_superseded();
@@ -157,6 +166,7 @@ impl Turn<'_> {
         }
     }
 
+    /// Records an effect as in flight and emits the action that runs it.
     pub fn run(&mut self, owner: Owner, act: Effect) -> Flow {
         self.ledger.acts = self.ledger.acts.saturating_add(1);
         let id = self.ledger.acts;
@@ -169,6 +179,7 @@ impl Turn<'_> {
         Flow::Wait
     }
 
+    /// Requests a probe unless one is already pending.
     pub fn ask_probe(&mut self) {
         if !self.memory.probe_asked {
             self.memory.probe_asked = true;
@@ -176,7 +187,8 @@ impl Turn<'_> {
         }
     }
 
-    /// A look that began after this machine last changed something.
+    /// Returns the latest probe if it started after the last effect ended. Otherwise requests a new
+    /// one.
     pub fn fresh_probe(&mut self) -> Option<HealthProbe> {
         let fresh = self
             .memory
@@ -198,6 +210,8 @@ impl Turn<'_> {
         self.now.ms.saturating_sub(since_ms)
     }
 
+    /// Puts the node in or out of rotation. A node with missing data always stays out, so that
+    /// clients never read an incomplete database.
     pub fn set_ready(&mut self, ready: bool) {
         let ready = ready && self.ledger.missing_data.is_none();
         self.ledger.is_quiesced &= !ready;

@@ -1,5 +1,9 @@
-//! The newest generation's work, phase by phase: what each waits for, and how it ends. The steps themselves
-//! stand in `staging`, `approach` (before the boundary), `boundary` and `proof` (after it).
+//! Dispatches the work on the newest generation to its current step, and implements the transitions
+//! that all steps share.
+//!
+//! The steps are in `staging`, `drain`, `swap` and `verify`. The commit point is in `swap`:
+//! before it, a failure reverts the node, and after it, only a rollback can. A step consists of
+//! numbered parts (`Work::part`), each of which usually runs one effect.
 
 use super::action::Effect;
 use super::data_checks::DataEffect;
@@ -13,6 +17,7 @@ use crate::fleet::observation::{Answer, Rejoin, Report};
 use crate::plans::progress::Step;
 
 impl Turn<'_> {
+    /// Makes one transition in the current phase, or cleans up if there is no unfinished work.
     pub fn go_on(&mut self) -> Flow {
         let Some(probe) = self.memory.probe.clone() else {
             return Flow::Wait;
@@ -43,7 +48,8 @@ impl Turn<'_> {
         }
     }
 
-    /// Nothing is done yet. What needs no act is answered; a grant needs its drain permit.
+    /// Starts work that was just accepted. Anything that disrupts the node first needs a drain
+    /// permit.
     fn accepted(&mut self, work: &Work, probe: &HealthProbe) -> Flow {
         let live = self.is_live();
         match &work.intent.goal {
@@ -51,13 +57,15 @@ impl Turn<'_> {
             Goal::Stage { .. } if live => self.enter(Step::Staging),
             Goal::Update { .. } | Goal::Drain if live => self.drain_permit(work),
             Goal::Rollback { .. } if live || probe.is_down() => self.drain_permit(work),
-            // The plan ended while this host was away: a healthy database is left alone.
+            // The plan ended while this host was unreachable. Do not disrupt the database for it.
             Goal::Stage { .. } | Goal::Update { .. } | Goal::Rollback { .. } | Goal::Drain => {
                 self.tidy(probe)
             }
         }
     }
 
+    /// Checks that the disruption is still needed and safe, prepares the binaries, and then
+    /// requests the drain permit.
     fn drain_permit(&mut self, work: &Work) -> Flow {
         let Some(probe) = self.recent_probe() else {
             return Flow::Wait;
@@ -84,8 +92,10 @@ impl Turn<'_> {
         }
     }
 
+    /// Moves the work to the start of `step` and reports it.
     pub fn enter(&mut self, step: Step) -> Flow {
-        // Also where the swap's end was lost in a crash, or the file was there already.
+        // Record the installation here too. The swap's result may have been lost in a crash, or the
+        // binary may have been installed already.
         if step == Step::Restarting
             && let Some(wanted) = self.work().and_then(|work| work.intent.goal.wants())
         {
@@ -104,7 +114,7 @@ impl Turn<'_> {
             self.count_anew();
             self.ask_probe();
         }
-        // Before a restart there is nothing to fetch.
+        // A restart plan downloads nothing, so its staging step is not reported.
         let fetches = self.work().is_some_and(|work| !work.intent.restart);
         if step != Step::Staging || fetches {
             self.report(Report::Entered(step));
@@ -131,6 +141,8 @@ impl Turn<'_> {
         self.run(Owner::Work, act)
     }
 
+    /// Handles the result of one of the work's effects. A success completes the current part, and a
+    /// failure is stored for the step to handle.
     pub fn work_done(&mut self, act: &Effect, result: Result<Gave, Failure>) {
         match result {
             Ok(Gave::Peers(peers)) => self.peers_answered(peers),
@@ -138,7 +150,7 @@ impl Turn<'_> {
             Ok(_) if matches!(act, Effect::Data(effect) if !matches!(effect, DataEffect::Rehearse(_))) =>
                 {}
             Ok(gave) => self.part_done(act, &gave),
-            // Nothing was done, which a look shows: the part is still due.
+            // The effect changed nothing, so the part runs again without counting a failure.
             Err(failure)
                 if matches!(failure.kind, FailureKind::Cancelled | FailureKind::Lapsed) => {}
             Err(failure) => self.change(|work| {
@@ -148,6 +160,7 @@ impl Turn<'_> {
         }
     }
 
+    /// Completes the current part. If a start launched the wrong binary, it fails without a retry.
     fn part_done(&mut self, act: &Effect, gave: &Gave) {
         if let (Effect::Start { digest: wanted, .. }, Gave::Started { digest, .. }) = (act, gave)
             && wanted != digest
@@ -162,8 +175,8 @@ impl Turn<'_> {
         self.next_part();
     }
 
-    /// Before the boundary the node is put back first; after it things stay as they are, and a rollback
-    /// generation follows.
+    /// Fails the work. Before the commit point, the node is reverted first. After it, the host
+    /// changes nothing more and waits for a rollback.
     pub fn fail(&mut self, step: Step, class: Class, detail: impl Into<String>) -> Flow {
         let answer = Answer::Failed {
             step,
@@ -177,14 +190,14 @@ impl Turn<'_> {
         self.put_back_for(answer)
     }
 
-    /// Of a database that did not come up its log knows more.
+    /// Adds a pointer to the database's log if the database failed to start or to become healthy.
     fn with_log(&self, class: Class, detail: String) -> String {
         let log = self.memory.probe.as_ref().map(|probe| &probe.managed.log);
         let asks = matches!(
             class,
             Class::HealthGateFailed | Class::LauncherActivationFailed
         );
-        // One whose restore failed was not started.
+        // If the restore failed, the database was never started and its log has nothing to add.
         let asks = asks && self.ledger.unrestored.is_none();
         match log.filter(|log| asks && !log.is_empty()) {
             Some(log) => format!("{detail}; database log: {log}"),
@@ -192,7 +205,8 @@ impl Turn<'_> {
         }
     }
 
-    /// The class of an act's failure: a full disk says more than the step.
+    /// Fails the work because an effect failed. A full disk overrides `class`, because it is the
+    /// more useful diagnosis.
     pub fn fail_act(&mut self, step: Step, class: Class, failure: &Failure) -> Flow {
         let class = match failure.kind {
             FailureKind::DiskFull => Class::DiskFull,
@@ -201,6 +215,7 @@ impl Turn<'_> {
         self.fail(step, class, failure.detail.clone())
     }
 
+    /// Records the target as the last good binary and reports success.
     pub fn succeed(&mut self, work: &Work) -> Flow {
         let rejoin = work.rejoin.unwrap_or(Rejoin::Own);
         self.ledger.good = work.intent.goal.wants().cloned();
@@ -212,9 +227,10 @@ impl Turn<'_> {
     }
 }
 
-/// What a grant finds fulfilled without any act.
+/// Returns the answer to report if the intent needs no action, which avoids a needless restart.
 pub(super) fn already(intent: &Intent, probe: &HealthProbe) -> Option<Answer> {
-    // What runs says nothing of the settings with which it was started.
+    // A restart plan is never satisfied in advance, because a probe does not show which settings
+    // the process started with.
     let serves = |target| !intent.restart && probe.serves(target);
     match &intent.goal {
         Goal::Stage { target, .. } | Goal::Update { target, .. } if serves(target) => {

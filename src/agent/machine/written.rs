@@ -1,6 +1,11 @@
-//! What clients wrote through a release that changed the form of the data is lost on the way back, so a person alone leads
-//! there. The log pauses a plan for that where it knows. A host that was not heard, or put its node back in between, knows
-//! more than the log.
+//! Prevents an automatic rollback from discarding client writes.
+//!
+//! With `--back-up-data`, the host copies the data directory before the new release starts, and
+//! starting the old binary restores that copy. Any writes since the copy are then lost, so only an
+//! operator may request such a rollback (I18).
+//!
+//! The cluster pauses a plan if it knows of such writes. The host checks too, because the cluster
+//! can miss them if the host was unreachable or returned its node to rotation in the meantime.
 
 use serde::{Deserialize, Serialize};
 
@@ -12,17 +17,18 @@ use crate::base::ids::PlanId;
 use crate::fleet::intent::Goal;
 use crate::fleet::observation::Database;
 
-/// The newest copy of the data. Starting the program that left them so puts them back, in whichever plan.
+/// The newest data-directory copy. Starting the binary `of` restores it, in any plan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Copied {
     pub of: Digest,
     pub plan: PlanId,
-    /// Another program has had clients since.
+    /// A different binary has served clients since the copy was made.
     pub is_outdated: bool,
 }
 
 impl Turn<'_> {
-    /// A node that is tried again keeps the copy of its first try.
+    /// Records the copy that the current work makes. A retried node keeps the record of its first
+    /// attempt, so that `is_outdated` is not reset.
     pub fn note_copy(&mut self) {
         if let Some(DataCopy { of, plan, .. }) = self.work().and_then(Work::copies) {
             let is_same = |known: &Copied| (known.of, known.plan) == (of, plan);
@@ -35,7 +41,11 @@ impl Turn<'_> {
         }
     }
 
-    /// In the turn that lets them in, so it is on the disk before the first one writes.
+    /// Marks the copy as outdated once another binary can serve clients, and forgets it once its
+    /// own binary is running again.
+    ///
+    /// This runs in the same call that makes the node ready. The flag is therefore persisted before
+    /// any client can write, and a crash cannot hide those writes.
     pub fn note_clients(&mut self) {
         let (Some(copied), Some(probe)) = (&mut self.ledger.copied, &self.memory.probe) else {
             return;
@@ -51,7 +61,8 @@ impl Turn<'_> {
         }
     }
 
-    /// Going back to this program would give up what clients wrote, and no person has asked for that.
+    /// Whether rolling back to `target` would discard client writes without an operator having
+    /// requested it.
     pub fn costs_writes(&self, target: Digest) -> bool {
         let is_asked_for = matches!(
             self.work().map(|work| &work.intent.goal),
@@ -63,8 +74,11 @@ impl Turn<'_> {
         self.has_older_data(target) && !is_asked_for
     }
 
-    /// Starting this program would put data back, and clients have written since. No start that a host makes by itself
-    /// does that: a way back failed at its stop, the node served on for a day, and then its database crashed.
+    /// Whether starting `program` would restore a copy that lacks later client writes.
+    ///
+    /// The host never starts such a binary automatically. For example, a rollback can install the
+    /// old binary and then fail to stop the new process. If that process crashes a day later,
+    /// starting the installed file would discard the day's writes.
     pub fn has_older_data(&self, program: Digest) -> bool {
         let is_lost = |copied: Copied| copied.is_outdated && copied.of == program;
         self.ledger.copied.is_some_and(is_lost)

@@ -1,4 +1,5 @@
-//! The group on this stage: it commits at once, while it has a quorum. Who leads decides what comes next.
+//! The dry run's model of Raft and the leader. While there is a quorum, every entry commits
+//! immediately.
 
 use super::host::Host;
 use super::{AWAY_MS, Stage, Wrong};
@@ -18,17 +19,18 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::Reply;
 use crate::machine::submission::{Position, Submission};
 
-/// More than a leader ever proposes in one lap.
+/// More decisions than a leader ever makes in one time step.
 const DECISIONS_MAX: usize = 100;
 const TICK_MS: u64 = 1_000;
 
+/// A message from a host to the leader.
 pub enum Letter {
     Report(Observation),
     Permit(Permit),
 }
 
 impl Stage {
-    /// In the leader's own name.
+    /// Commits a command as the leader.
     pub fn submit(&mut self, command: Command) -> Result<Reply, Refusal> {
         self.append(self.leader, command)
     }
@@ -57,10 +59,12 @@ impl Stage {
         }
     }
 
+    /// Runs one time step of the leader: appends a tick if it is due, handles host messages and
+    /// commits the leader's decisions.
     pub fn lead(&mut self) {
         if self.now_ms - self.ticked_ms >= TICK_MS {
             self.ticked_ms = self.now_ms;
-            // What it refuses is said by the plan itself.
+            // Ignore a rejection. The plan's status shows any consequence.
             let _ = self.submit(Command::Tick(Tick::after(0)));
         }
         self.deliver();
@@ -79,6 +83,7 @@ impl Stage {
         }
     }
 
+    /// Starts a new term under `leader`, after `idle_ms` without a quorum.
     fn open_term(&mut self, leader: MemberId, idle_ms: u64) {
         self.leader = leader;
         let position = self.position();
@@ -91,9 +96,10 @@ impl Stage {
         let _ = self.submit(Command::OpenTerm(OpenTerm { idle_ms }));
     }
 
+    /// Handles the queued reports and permit requests.
     pub fn deliver(&mut self) {
         if self.no_quorum_until_ms.is_some() {
-            // Hosts say again what got lost.
+            // Drop the messages. Hosts resend them.
             return self.letters.clear();
         }
         while let Some((from, letter)) = self.letters.pop_front() {
@@ -127,7 +133,7 @@ impl Stage {
         }
     }
 
-    /// A majority comes back, or the leader that was lost is replaced.
+    /// Ends an outage when its time is over, by electing a reachable voter.
     pub fn look_at_quorum(&mut self) {
         let Some(until_ms) = self.no_quorum_until_ms else {
             return;
@@ -143,7 +149,7 @@ impl Stage {
         }
     }
 
-    /// What was told to go wrong with the members does, once, while a node restarts.
+    /// Injects a loss of the leader or the quorum, once. Called when a database stops.
     pub fn lose_members(&mut self) {
         let until_ms = match self.wrong {
             Wrong::LeaderLost => self.now_ms + 500,
@@ -163,6 +169,7 @@ impl Stage {
         }
     }
 
+    /// Builds the leader's view of the members and their health.
     fn view(&self) -> ClusterView {
         let hosts = self.hosts.iter();
         let voters = self.state.head.membership.voters.iter();

@@ -1,4 +1,5 @@
-//! A host on this stage: the real machine of a daemon, and a model of its files and its database.
+//! The dry run's model host: the real host state machine, with simulated files and a simulated
+//! database.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,29 +13,37 @@ use crate::base::digest::Digest;
 use crate::base::ids::{MemberId, NodeName};
 use crate::fleet::observation::Database;
 
-/// A database reads its data first.
+/// How long a database loads its data before it is healthy.
 const WARM_UP_MS: u64 = 2_000;
-/// Well enough to be called healthy, and not until it has been watched.
+/// With `Fault::DiesLater`, the uptime at which a database becomes unhealthy: after verification,
+/// but before a typical soak ends.
 const FALLS_ILL_MS: u64 = 12_000;
 
+/// One simulated host.
 pub struct Host {
     pub member: MemberId,
     pub machine: Machine,
+    /// The running binary, or `None` if the database is down.
     pub runs: Option<Digest>,
     pub ready: bool,
     installed: Digest,
+    /// The file beside the install path.
     aside: Option<Digest>,
+    /// The staged and saved binaries.
     files: BTreeSet<Digest>,
+    /// Counts the database's starts, and serves as its PID.
     run: u32,
     started_ms: u64,
     drained: bool,
-    /// Whatever starts there next.
+    /// The current process is unhealthy, whichever binary it runs.
     is_ill: bool,
+    /// The ID, the effect and the completion time of the running effect.
     acting: Option<(u64, Effect, u64)>,
     pub unhealthy_since_ms: Option<u64>,
     pub silent_since_ms: Option<u64>,
-    /// Its daemon is; the database goes on.
+    /// The daemon is unreachable until this time. The database keeps running.
     pub away_until_ms: u64,
+    /// The host is down permanently.
     is_lost: bool,
 }
 
@@ -74,6 +83,7 @@ impl Host {
 }
 
 impl Stage {
+    /// Runs one time step of a host: completes a due effect and sends the driver's periodic inputs.
     pub fn lap_host(&mut self, name: &NodeName) {
         let (now_ms, is_cut_off) = (self.now_ms, self.no_quorum_until_ms.is_some());
         let Some(host) = self.hosts.get_mut(name) else {
@@ -126,6 +136,7 @@ impl Stage {
         self.tell(name, Input::HealthProbe(probe));
     }
 
+    /// Passes one input to the host's state machine and performs the resulting actions.
     pub fn tell(&mut self, name: &NodeName, input: Input) {
         let now = Now {
             boot: Digest::from_bytes([1; 32]),
@@ -184,7 +195,7 @@ impl Stage {
         !fails && !host.is_ill && up_ms >= WARM_UP_MS
     }
 
-    /// Every other node of the plan runs what it brings.
+    /// Whether every other node of the plan runs the target.
     fn is_last(&self, name: &NodeName) -> bool {
         let mut others = self.plan().into_iter().flat_map(|plan| plan.nodes.keys());
         others.all(|other| {
@@ -193,6 +204,7 @@ impl Stage {
         })
     }
 
+    /// Applies an effect to the model, unless the injected fault makes it fail.
     fn effect(&mut self, name: &NodeName, act: &Effect) -> Result<Gave, Failure> {
         if matches!(act, Effect::Stop { .. }) {
             self.lose_members();
@@ -262,7 +274,7 @@ impl Stage {
         Ok(Gave::Nothing)
     }
 
-    /// What the healthy others say of this host: they heard it after its newest start.
+    /// Returns each healthy peer's `last_seen` value for this host. It increases with each start.
     fn peers(&self, name: &NodeName) -> BTreeMap<String, Option<u64>> {
         let is_unseen = |host: &Host| self.wrong == Wrong::NeverRejoins && host.runs == self.target;
         let seen = self.hosts.get(name).filter(|host| !is_unseen(host));
@@ -277,7 +289,8 @@ impl Stage {
             .collect()
     }
 
-    /// On the first host that comes to it, and each time that it tries; the way back works.
+    /// Returns the injected failure for this effect, if any. The first host to reach the effect
+    /// fails on every attempt. Rollbacks never fail.
     fn fails(&mut self, name: &NodeName, act: &Effect) -> Option<Failure> {
         use FailureKind::{DiskFull, Lasting, TimedOut};
         let (kind, what) = match (self.wrong, act) {
@@ -309,7 +322,7 @@ impl Stage {
     }
 }
 
-/// About as long as on a quiet host with a database of some gigabytes.
+/// Returns an effect's typical duration on an idle host with a few gigabytes of data.
 const fn lasts(act: &Effect) -> u64 {
     match act {
         Effect::Stage { .. } => 5_000,

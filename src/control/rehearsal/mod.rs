@@ -1,5 +1,13 @@
-//! A plan played against the cluster as it is, in made-up time and with one thing going wrong: how it would end. What
-//! decides is what decides in earnest (`apply`, `decide`, `advance`); hosts, databases and time are models.
+//! The dry run behind `plan preview --simulate`, which predicts how a plan would end if one fault
+//! occurred.
+//!
+//! A run copies the current cluster state and executes the plan in simulated time. It uses the
+//! production state machines: `apply` for the log, `decide` for the leader and `advance` for each
+//! host. Raft is modeled in `cluster`, and hosts and databases in `host`. Nothing in the real
+//! cluster changes.
+//!
+//! This is unrelated to the data rehearsal in `agent::protection`, which runs a real binary on a
+//! copy of the data.
 
 mod group;
 mod host;
@@ -19,15 +27,15 @@ use crate::plans::spec::Spec;
 use group::Letter;
 use host::Host;
 
-/// Larger clusters take too long to play.
+/// Larger clusters take too long to simulate.
 pub const NODES_MAX: usize = 50;
 const LAP_MS: u64 = 250;
-/// Every deadline of a plan is over by then.
+/// The limit on simulated time. A plan's timeouts expire before it.
 const LONGEST_MS: u64 = 4 * 3_600_000;
-/// How long a member is away that others replace.
+/// How long a lost leader stays unreachable.
 const AWAY_MS: u64 = 20_000;
 
-/// The one thing that goes wrong, on the first node that comes to it.
+/// The fault to inject. A fault in a step affects the first node that reaches that step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Wrong {
     Nothing,
@@ -47,37 +55,41 @@ pub enum Wrong {
     QuorumLost,
 }
 
-/// How it ended.
+/// The result of a dry run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Played {
     pub wrong: Wrong,
     pub status: Status,
     pub detail: Option<String>,
-    /// So many nodes run this version then; those of lost hosts run nothing.
+    /// The number of nodes that run each version at the end. Lost hosts are not counted.
     pub runs: BTreeMap<String, usize>,
+    /// The largest number of nodes that were out of rotation at once.
     pub away_most: u32,
     pub took_ms: u64,
 }
 
+/// The state of one dry run.
 struct Stage {
     wrong: Wrong,
     state: State,
     now_ms: u64,
-    /// When the newest entry was appended, and the newest tick.
+    /// When the newest entry was appended.
     appended_ms: u64,
+    /// When the newest `Tick` entry was appended.
     ticked_ms: u64,
     leader: MemberId,
     plan: PlanId,
-    /// What the plan brings; `None`: nothing new.
+    /// The digest of the plan's release, or `None` if the plan installs nothing.
     target: Option<Digest>,
     versions: BTreeMap<Digest, String>,
     hosts: BTreeMap<NodeName, Host>,
+    /// Messages from hosts that the leader has not handled yet.
     letters: VecDeque<(NodeName, Letter)>,
-    /// It has gone wrong already.
+    /// A one-time fault has already been injected.
     went_wrong: bool,
     /// The node on which a step fails.
     struck: Option<NodeName>,
-    /// Nothing is committed until then.
+    /// Nothing commits until this time.
     no_quorum_until_ms: Option<u64>,
 }
 
@@ -100,7 +112,7 @@ impl Wrong {
         Self::QuorumLost,
     ];
 
-    /// As it stands behind "if".
+    /// Describes the fault as a clause that follows "if".
     pub const fn told(self) -> &'static str {
         match self {
             Self::Nothing => "nothing fails",
@@ -122,7 +134,8 @@ impl Wrong {
     }
 }
 
-/// `healthy`: as each database is now.
+/// Simulates `spec` with one fault, until the plan ends or pauses. `healthy` gives each database's
+/// current health.
 pub fn play(
     state: &State,
     healthy: &BTreeMap<NodeName, bool>,
@@ -131,7 +144,7 @@ pub fn play(
 ) -> Result<Played, Refusal> {
     let mut stage = Stage::new(state, healthy, wrong)?;
     let mut spec = spec.clone();
-    // Nobody is there to say a word, and no hour or backup is waited for.
+    // Do not wait for an operator, a maintenance window or a backup.
     (spec.strategy.canary, spec.strategy.window) = (0, None);
     spec.strategy.snapshot = false;
     stage.target = spec.release.as_ref().map(|release| release.sha256);
@@ -172,6 +185,8 @@ fn internal(detail: &str) -> Refusal {
 }
 
 impl Stage {
+    /// Copies the cluster state without its holds and approval requirements, and creates a model
+    /// host for each node.
     fn new(
         state: &State,
         healthy: &BTreeMap<NodeName, bool>,
@@ -218,12 +233,13 @@ impl Stage {
         Ok(stage)
     }
 
-    /// Nothing more happens by itself.
+    /// Whether the plan has ended or is waiting for an operator.
     fn is_over(&self) -> Result<bool, Refusal> {
         let status = &self.state.plan(self.plan)?.status;
         Ok(status.is_final() || matches!(status, Status::Paused { .. }))
     }
 
+    /// Advances time by one step and runs every host and then the leader.
     fn lap(&mut self) {
         self.now_ms += LAP_MS;
         self.look_at_quorum();
@@ -242,7 +258,8 @@ impl Stage {
         for digest in digests {
             let version = self.versions.get(&digest);
             let version = version.cloned().unwrap_or_else(|| digest.short());
-            // With a short soak the plan is over before it shows.
+            // With a short soak, the plan ends before the database becomes unhealthy, so label the
+            // version.
             let version = match self.wrong == Wrong::DiesLater && Some(digest) == self.target {
                 true => format!("{version} (unhealthy)"),
                 false => version,

@@ -1,4 +1,4 @@
-//! How a plan would end, by what goes wrong.
+//! Tests the predicted outcome of a plan for each fault.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,8 @@ use super::{Wrong, play};
 use crate::machine::tests::rig::{Log, spec};
 use crate::plans::strategy::{OnNodeFailure, Strategy};
 
-/// How it ends, how many nodes run which version then, and how many were out of the balancer at once.
+/// Returns a line per fault: the final status, the node count per version, and the most nodes out
+/// of rotation at once.
 fn ends(strategy: &Strategy) -> Vec<String> {
     let log = Log::of(3);
     let healthy = BTreeMap::new();
@@ -35,9 +36,9 @@ fn each_thing_that_goes_wrong_ends_as_the_strategy_says() {
         "NeverHealthy: RolledBack, 1.0.0 on 3, 1",
         "NeverRejoins: RolledBack, 1.0.0 on 3, 1",
         "DiesLater: RolledBack, 1.0.0 on 3, 1",
-        // The others stay on it.
+        // The other nodes stay on the new release.
         "LastNeverHealthy: Failed, 1.0.0 on 1 and 1.1.0 on 2, 1",
-        // It waits for that host, or for a person.
+        // The plan waits for the host or for an operator.
         "HostLost: Paused, 1.0.0 on 2, 1",
         "LeaderLost: Completed, 1.1.0 on 3, 1",
         "QuorumLost: RolledBack, 1.0.0 on 3, 1",

@@ -1,4 +1,5 @@
-//! An administrator is replaced by those who approve updates, and whoever is to go has no say in it.
+//! Tests the replacement of an administrator by a majority of approvers. The administrator who is
+//! being replaced cannot prevent it.
 
 use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair as _};
 
@@ -23,7 +24,8 @@ fn key(number: u8) -> Ed25519KeyPair {
     Ed25519KeyPair::from_seed_unchecked(&[number; 32]).unwrap()
 }
 
-/// Two administrators, of whom the old one could approve as well; and three who approve.
+/// Returns a cluster with the administrators `old` and `new`, and three approvers. `old` also has
+/// an approval key.
 fn cluster() -> Log {
     let mut log = Log::of(3);
     let people = [
@@ -111,7 +113,7 @@ fn most_approvers_replace_an_administrator_who_has_no_say_in_it() {
     assert!(log.state.tokens["old"].revoked && !log.state.tokens["new"].revoked);
 }
 
-/// She hears of it, and is an administrator until it is done.
+/// The old administrator learns of the replacement, and keeps full rights until it takes effect.
 #[test]
 fn what_she_does_against_it_counts_for_nothing_and_is_undone() {
     let mut log = cluster();
@@ -153,7 +155,7 @@ fn what_she_does_against_it_counts_for_nothing_and_is_undone() {
     let good = log.state.tokens.values().filter(|token| !token.revoked);
     let good: Vec<&str> = good.map(|token| token.id.as_str()).collect();
     assert_eq!(good, ["anna", "ben", "carl", "new"]);
-    // It was for this once.
+    // The signatures cannot be replayed.
     says(&mut log, "new", create("old", Role::Admin, None));
     let again = replace(&mut log, signatures);
     assert!(matches!(

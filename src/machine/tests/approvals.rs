@@ -1,4 +1,4 @@
-//! Who may say yes to a plan, and what it takes before one begins.
+//! Tests plan approvals: who may approve, and which approvals a plan needs before it starts.
 
 use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair as _};
 
@@ -21,7 +21,8 @@ fn key(number: u8) -> Ed25519KeyPair {
     Ed25519KeyPair::from_seed_unchecked(&[number; 32]).unwrap()
 }
 
-/// A pending plan that two others must approve, and three who may, the third with the key of the first.
+/// Returns a pending plan that needs two approvals. There are three approver tokens, two of which
+/// share a key.
 fn pending() -> Log {
     let mut log = Log::of(3);
     for (name, number) in [("anna", 1), ("ben", 2), ("anna-again", 1)] {
@@ -52,7 +53,7 @@ fn pending() -> Log {
     log
 }
 
-/// Signed with the key of this number, in this cluster.
+/// Approves the plan as token `name`, signing with key `number` for the cluster ID `cluster`.
 fn yes(log: &mut Log, name: &str, number: u8, cluster: &str) -> Result<Reply, Refusal> {
     let plan = log.state.plan(PLAN).unwrap();
     let text = statement(
@@ -154,7 +155,7 @@ fn a_yes_ends_with_its_token_its_time_and_the_plan_as_it_was() {
     }
 }
 
-/// Of a managed quorum every participant must say yes, and nobody else can.
+/// Every approver of an affected scope must approve, and no other approver may.
 #[test]
 fn in_a_scope_its_approvers_decide() {
     let mut log = pending();
@@ -184,7 +185,7 @@ fn in_a_scope_its_approvers_decide() {
     );
     let outsider = yes(&mut log, "ben", 2, &own);
     assert!(matches!(outsider, Err(Refusal::NotAnApprover { .. })));
-    // What leaves the scope alone needs nobody.
+    // A plan that does not affect the scope needs no approval.
     log.state.plans.get_mut(&PLAN).unwrap().asked_nodes = Some([name(3)].into());
     assert!(log.again().order(execute()).is_ok());
     log.state.plans.get_mut(&PLAN).unwrap().asked_nodes = None;

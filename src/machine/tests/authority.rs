@@ -1,4 +1,4 @@
-//! The cluster's CA is replaced step by step, and no step leaves a member behind.
+//! Tests CA rotation. Each phase starts only after every member has completed the previous one.
 
 use super::rig::{Log, name};
 use crate::base::digest::Digest;
@@ -34,7 +34,7 @@ fn each_phase_begins_when_every_member_has_done_the_one_before() {
     for phase in [Phase::Trust, Phase::Show, Phase::Drop] {
         let step = step("a", phase);
         assert_eq!(now(&log), Some(step));
-        // The third one joined after the leader looked, or was not heard.
+        // `n3` is missing, because it joined after the leader's check or was unreachable.
         assert!(log.is_stale(advance(step, &[1, 2])));
         log.lead(advance(step, &[1, 2, 3]));
         assert!(log.is_stale(advance(step, &[1, 2, 3])), "once");
@@ -43,7 +43,8 @@ fn each_phase_begins_when_every_member_has_done_the_one_before() {
     assert_eq!(log.order(replace("b")), Ok(Reply::Done));
 }
 
-/// Its key may have been lost with the one host that held it; afterwards others show what it signed.
+/// The new CA's key may be lost with the only host that held it, so it can be replaced at first.
+/// Once members present its certificates, it cannot.
 #[test]
 fn a_new_ca_gives_way_to_another_only_while_nobody_shows_its_certificates() {
     let mut log = Log::of(3);

@@ -1,4 +1,5 @@
-//! The first nodes run a release, and a person says whether the others follow.
+//! Tests canary updates, in which the first nodes run a release and an operator decides whether the
+//! others follow.
 
 use super::rig::{Log, PLAN, healthy, new};
 use crate::base::failure::Class;
@@ -7,6 +8,7 @@ use crate::plans::gates::Gate;
 use crate::plans::plan::{Canary, Status};
 use crate::plans::strategy::{OnNodeFailure, Strategy};
 
+/// Returns a plan that is paused after updating its canary, `n2`.
 fn waits() -> Log {
     let mut log = Log::rolling(
         3,

@@ -1,4 +1,5 @@
-//! Releases that change the form of the data: what clients wrote is given up by a person, and by nothing else.
+//! Tests releases that change the data format. Only an operator may start a rollback that discards
+//! client writes.
 
 use super::rig::{Log, PLAN, healthy, new};
 use crate::base::failure::Class;
@@ -37,6 +38,8 @@ fn fails(log: &mut Log, number: u64, step: Step) {
     log.answer(number, failed, true).unwrap();
 }
 
+/// Asserts that the plan paused because of writes on `written`, and that an operator can still roll
+/// it back.
 fn waits_for_a_person(log: &mut Log, written: &str) {
     assert!(matches!(log.status(), Status::Paused { .. }));
     let detail = log.plan().detail.clone().unwrap();
@@ -90,7 +93,7 @@ fn neither_does_lost_quorum_give_up_what_was_written() {
     assert_eq!(log.status(), lost);
 }
 
-/// One is on its way back when another, to which clients wrote, fails as well.
+/// One node is rolling back when another, which has accepted writes, also fails.
 #[test]
 fn what_stays_on_the_new_release_is_named_at_the_end() {
     let mut log = rolling(Strategy::default());

@@ -1,4 +1,4 @@
-//! Somebody works on a host, and its node stays out of the balancer for as long.
+//! Tests drain plans, which keep a node out of rotation during host maintenance.
 
 use super::rig::{Log, PLAN, execute, name, spec};
 use crate::base::failure::Class;
@@ -13,7 +13,7 @@ use crate::plans::strategy::Strategy;
 
 const HOUR: u64 = 3_600_000;
 
-/// `n2` is out of the balancer.
+/// Returns a cluster in which `n2` is drained.
 fn drained() -> Log {
     let mut log = Log::of(3);
     let asked = Spec {
@@ -68,7 +68,7 @@ fn whoever_is_done_or_needs_longer_says_so() {
     assert_eq!(log.plan().until.unwrap().run_ms, 0);
 }
 
-/// It brought nothing that could be taken back, and its host has put the node back.
+/// A drain has nothing to roll back, and the host has already returned the node to rotation.
 #[test]
 fn one_that_fails_ends_its_plan() {
     let mut log = drained();

@@ -1,4 +1,4 @@
-//! Where a plan's release comes from is corrected.
+//! Tests edits to the source of a plan's release.
 
 use super::rig::{ALLOWED, Log, PLAN, name, release};
 use crate::base::digest::Digest;
@@ -46,7 +46,8 @@ fn only_hosts_that_still_fetch_begin_anew() {
 fn a_plan_that_has_begun_brings_no_other_file_and_none_from_a_forbidden_place() {
     let mut log = Log::staging(3, Strategy::default());
     let (known, other) = (release(), Digest::of(b"other"));
-    // All else that an archive holds may be installed with its program.
+    // A different archive is rejected even with the same binary, because its other files may be
+    // installed too.
     let archive = in_archive(&known.url, &other);
     for command in [edit(&known.url, other), edit(&archive, known.sha256)] {
         let refused = log.order(command);

@@ -1,4 +1,5 @@
-//! What every entry goes through before and after its handler: keys, terms, versions, silence, records.
+//! Tests the processing that every log entry gets around its command: idempotency keys, limits,
+//! terms, versions, clocks, outage detection, consistency checks and journal facts.
 
 use super::rig::{Log, PLAN, WALL, execute, name, spec};
 use crate::access::principal::{Principal, Role};
@@ -85,7 +86,7 @@ fn a_write_that_comes_again_gets_the_same_answer_and_does_nothing() {
     assert_eq!(entered(&mut log, &later), Ok(first));
     later.wall_ms += 1;
     entered(&mut log, &later).unwrap();
-    assert_eq!(log.state.plans.len(), 2, "it was forgotten");
+    assert_eq!(log.state.plans.len(), 2, "the key should have expired");
     later.request = Some(key("second", b"body"));
     entered(&mut log, &later).unwrap();
     assert_eq!(log.state.requests.len(), 2);
@@ -113,8 +114,8 @@ fn keys_are_remembered_as_far_as_there_is_room() {
     assert_eq!(entered(&mut full, &create()), refused);
 }
 
-/// One token with a loop once used up every key of the cluster, and then nobody could pause: the command line always
-/// sends one.
+/// The CLI always sends an idempotency key. If one token could fill the table, no operator could
+/// pause a plan.
 #[test]
 fn one_principal_has_a_share_of_the_keys_and_what_stops_a_plan_passes_without() {
     let mut log = Log::rolling(3, Strategy::default());
@@ -201,7 +202,11 @@ fn tokens_are_as_many_as_there_is_room_for_and_dead_ones_make_some() {
     assert_eq!(revoked.state.tokens.len(), TOKENS_MAX);
     log.wall_ms = WALL + 1;
     log.order(another()).unwrap();
-    assert_eq!(log.state.tokens.len(), TOKENS_MAX, "one died, one came");
+    assert_eq!(
+        log.state.tokens.len(),
+        TOKENS_MAX,
+        "the new token should replace an expired one"
+    );
 }
 
 #[test]
@@ -263,7 +268,8 @@ fn every_record_is_counted() {
     assert_eq!(log.state.head.journal.count, before + 1 + recorded);
 }
 
-/// An entry that waited with others says what is left of their one step.
+/// Entries that were queued together share one `RUN_STEP_MAX`, and `run_ms` is an entry's part of
+/// it.
 #[test]
 fn run_advances_by_what_the_entry_says_and_one_step_at_most() {
     let passed = |elapsed_ms, run_ms| {
@@ -284,7 +290,8 @@ fn run_advances_by_what_the_entry_says_and_one_step_at_most() {
     assert_eq!(passed(60_000, Some(60_000)), RUN_STEP_MAX.0);
 }
 
-/// A leader that applied nothing for a minute, though entries were due each second, lost its quorum.
+/// If ticks were due every second and the leader applied nothing for a minute, it had lost its
+/// quorum.
 #[test]
 fn silence_is_a_loss_only_while_ticks_were_due() {
     let after = |mut log: Log| {

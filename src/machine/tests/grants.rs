@@ -1,4 +1,5 @@
-//! What applying a grant asks again, and what a revert asks.
+//! Tests the checks that `apply` repeats for a grant (the leader's decision to disrupt a node) and
+//! for a revert.
 
 use super::rig::{Log, PLAN, healthy, name, new, updated};
 use crate::base::ids::MemberId;
@@ -23,7 +24,7 @@ fn rolling(nodes: u64) -> Log {
 fn a_take_rests_on_the_newest_and_comes_from_the_leader() {
     let mut log = rolling(3);
     let Command::Grant(grant) = log.grant(2, UPDATE, &[]) else {
-        panic!("a take");
+        panic!("expected a grant");
     };
     let other = log.refuses(2, Command::Grant(grant.clone()));
     assert_eq!(other, Some(Refusal::NotTheLeader));
@@ -77,7 +78,7 @@ fn an_update_needs_a_free_slot_and_evidence_of_every_other_node() {
         granted.shut(granted.grant(3, UPDATE, &[])),
         Some(Gate::Slot)
     );
-    // Its own slot is no obstacle: a grant that was never begun is made anew.
+    // A node's own slot does not block it, so a grant that never started can be repeated.
     assert_eq!(granted.refuses(1, granted.grant(2, UPDATE, &[])), None);
     let log = rolling(5);
     assert_eq!(log.shut(log.grant(2, UPDATE, &[5])), Some(Gate::Outsiders));
@@ -89,7 +90,7 @@ fn an_update_needs_a_free_slot_and_evidence_of_every_other_node() {
     };
     let grant = unseen(log.grant(2, UPDATE, &[]));
     assert_eq!(log.shut(grant), Some(Gate::Outsiders));
-    // Unhealthy nodes of the plan do not wait for one another; too few that serve is another matter.
+    // Unhealthy nodes of the plan do not block each other, but `min_available` still applies.
     assert_eq!(log.refuses(1, log.grant(2, UPDATE, &[2, 5])), None);
     let few = log.grant(2, UPDATE, &[2, 4, 5]);
     assert_eq!(log.shut(few), Some(Gate::Databases));
@@ -117,7 +118,10 @@ fn back_goes_what_the_turn_names() {
     let mut log = rolling(3);
     log.update(2);
     log.update(3);
-    assert!(log.is_stale(log.grant(2, UNMARKED, &[])), "it goes forward");
+    assert!(
+        log.is_stale(log.grant(2, UNMARKED, &[])),
+        "the plan is not rolling back"
+    );
     log.order(rollback()).unwrap();
     assert_eq!(log.refuses(1, log.grant(2, UNMARKED, &[])), None);
     assert!(

@@ -1,5 +1,5 @@
-//! A hard fork: all stop before the first one starts, none is reached before all have proven themselves, and half of it
-//! is no place to wait.
+//! Tests the barriers of a hard fork, in which two versions must never run together. All nodes stop
+//! before any starts, and all are verified before any serves. Pausing midway rolls back.
 
 use super::rig::{Log, PLAN, healthy, name, new, old};
 use crate::base::digest::Digest;
@@ -12,14 +12,14 @@ use crate::plans::plan::Status;
 use crate::plans::progress::Step;
 use crate::plans::strategy::Strategy;
 
-/// All of them drained.
+/// Returns a hard fork in which every node has its drain permit.
 fn drained() -> Log {
     let strategy = Strategy {
         hard_fork: true,
         ..Strategy::default()
     };
     let mut log = Log::rolling(3, strategy);
-    // Every other node will be in hand as well.
+    // Allow the leader's node to be granted too, because every other node holds a slot.
     log.state.head.term.handoff_failed = true;
     for number in 1..=3 {
         log.lead(log.grant(number, Purpose::Update, &[]));
@@ -28,6 +28,7 @@ fn drained() -> Log {
     log
 }
 
+/// Whether this permit would be rejected because other nodes have not reached the barrier.
 fn waits(log: &mut Log, number: u64, kind: PermitKind) -> bool {
     let refused = log.again().permit(number, kind);
     matches!(refused, Err(Refusal::NotInStep { .. }))
@@ -62,7 +63,7 @@ fn all_take_each_step_together() {
     assert!(!log.plan().has_others_behind(&name(1)));
 }
 
-/// n1 may be starting the new release while n2 is told to go back.
+/// `n1` may be starting the new release when `n2` gets its rollback.
 #[test]
 fn nobody_starts_the_old_one_while_another_may_run_the_new() {
     let mut log = drained();
@@ -89,7 +90,8 @@ fn nobody_starts_the_old_one_while_another_may_run_the_new() {
     log.node(2).database = healthy(old());
 }
 
-/// They came from two versions, which had run side by side. Each waited for the other to stop, and nobody was served.
+/// The nodes ran two different versions before the fork. If each waited for the other to stop, none
+/// would serve.
 #[test]
 fn what_ran_before_may_start_beside_other_old_ones() {
     let mut log = drained();
@@ -118,7 +120,8 @@ fn whoever_pauses_it_half_way_has_it_go_back() {
     assert_eq!(log.status(), Status::RollingBack);
 }
 
-/// The supervisor of one that crashed started the old release again, beside the new one of the others.
+/// A crashed database does not count as stopped, because its supervisor could restart the old
+/// release beside the new one.
 #[test]
 fn a_database_that_crashed_may_be_back_any_moment() {
     let mut log = drained();

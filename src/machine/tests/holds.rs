@@ -1,4 +1,4 @@
-//! Somebody has nothing rolled for a while.
+//! Tests holds, which block all updates for a limited time.
 
 use super::rig::{Log, PLAN};
 use crate::fleet::intent::PermitKind;
@@ -56,7 +56,7 @@ fn who_else_ends_it_must_mean_it() {
     assert_eq!(log.order(release(false)), Ok(Reply::Unchanged));
 }
 
-/// It waited longer than a plan may be without progress.
+/// The hold lasts longer than the plan's progress deadline.
 #[test]
 fn a_plan_that_waits_for_it_does_not_run_out_of_time() {
     let mut log = held();

@@ -1,4 +1,5 @@
-//! Clusters of many nodes: what is written for one of them does not grow with the others, and loses nothing.
+//! Tests large clusters. The data written for one node must not grow with the cluster, and the
+//! compact forms must lose no information.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +14,8 @@ use crate::plans::strategy::Strategy;
 
 type Store = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// How many bytes that took. The store then holds the state, and nothing else.
+/// Writes the changed rows to `store` and returns the number of bytes written. Asserts that the
+/// store then holds exactly the state.
 fn write(log: &mut Log, store: &mut Store) -> usize {
     let mut bytes = 0;
     for (key, value) in image::changed(&mut log.state).unwrap() {
@@ -78,7 +80,7 @@ fn evidence_in_short_opens_no_gate_that_the_whole_of_it_would_not() {
     assert_eq!(log.refuses(1, well.clone()), None);
     assert_eq!(log.shut(short(&log, &[7], 0)), Some(Gate::Outsiders));
     assert_eq!(log.shut(short(&log, &[], 7)), Some(Gate::Outsiders));
-    // As many as before, and one of them was never heard.
+    // The node count is unchanged, but the evidence does not cover the new node.
     let gone = log.state.nodes.remove(&name(20)).unwrap();
     log.state.nodes.insert(Node {
         name: name(21),

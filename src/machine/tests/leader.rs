@@ -1,4 +1,5 @@
-//! What the leader found out, what `run` time alone decides, and what follows from both.
+//! Tests the leader's findings (failed or unreachable nodes, quorum loss, failed handoffs), the
+//! deadlines measured in run time, and their effect on a plan.
 
 use super::rig::{Log, PLAN, healthy, name, new, old, updated};
 use crate::base::failure::Class;
@@ -35,7 +36,8 @@ fn fail(log: &Log, number: u64) -> Command {
     })
 }
 
-/// Found by seeds 526239 and 589666: it was judged on its wait for the restart permit, which came meanwhile.
+/// The leader timed out the wait for a restart permit, but the permit committed before that
+/// decision did (simulation seeds 526239 and 589666).
 #[test]
 fn a_node_that_moved_on_since_the_decision_is_not_called_failed() {
     let mut log = rolling(Strategy::default());
@@ -100,8 +102,11 @@ fn what_the_leader_found_out_rests_on_the_newest_of_a_live_plan() {
     for command in [for_two, for_three, lose()] {
         assert!(over.is_stale(command.clone()), "{command:?}");
     }
-    assert!(log.is_stale(fail(&log, 3)), "it waits for its turn");
-    assert!(log.is_stale(give_up(&log, 2)), "it is done");
+    assert!(log.is_stale(fail(&log, 3)), "the node has no grant yet");
+    assert!(
+        log.is_stale(give_up(&log, 2)),
+        "the node is already updated"
+    );
 }
 
 #[test]
@@ -172,7 +177,7 @@ fn a_loss_of_quorum_gives_notice_once_or_pauses_and_is_remembered_where_it_is_pa
     assert_eq!((log.status(), log.facts.len()), (Status::RollingBack, 0));
 }
 
-/// A tick, this long after the plan last moved.
+/// Returns a copy of the cluster after a tick at run time `after_ms`.
 fn ticked(log: &Log, after_ms: u64) -> Log {
     let mut log = log.again();
     log.state.head.clock.run_ms = after_ms;
@@ -196,8 +201,8 @@ fn a_plan_without_progress_is_paused_when_its_deadline_has_passed() {
     ));
 }
 
-/// Found by seed 1097666: databases of nodes that were skipped came and went, and another node was taken and returned
-/// for as long. Only what gets farther than ever moves a plan on.
+/// If skipped nodes flap, another node can be granted and returned indefinitely. Only getting
+/// further than before counts as progress (simulation seed 1097666).
 #[test]
 fn a_node_taken_and_given_back_again_and_again_is_no_progress() {
     let mut log = rolling(Strategy::default());
@@ -212,7 +217,7 @@ fn a_node_taken_and_given_back_again_and_again_is_no_progress() {
     assert_eq!(ticked(&log, 10 + deadline).status(), Status::InProgress);
     let paused = ticked(&log, 11 + deadline).status();
     assert!(matches!(paused, Status::Paused { .. }), "{paused:?}");
-    // It gets farther.
+    // Real progress resets the deadline.
     log.update(2);
     assert_eq!(ticked(&log, 11 + deadline).status(), Status::InProgress);
 }
@@ -300,7 +305,7 @@ fn a_failure_with_nothing_begun_ends_the_plan_and_one_in_a_paused_plan_waits() {
     let mut log = Log::staging(3, Strategy::default());
     log.lead(fail(&log, 2));
     assert_eq!((log.status(), log.scope()), (Status::Failed, None));
-    // What is in hand may have begun by now.
+    // A granted node may already have started its update.
     let mut granted = rolling(Strategy::default());
     granted.lead(granted.grant(2, Purpose::Update, &[]));
     granted.lead(fail(&granted, 2));
@@ -383,7 +388,7 @@ fn a_plan_ends_when_no_host_has_it_in_hand() {
     log.node(1).database.drained = false;
     log.answer(1, updated(), true).unwrap();
     assert_eq!(log.status(), Status::Completed);
-    // Given up, its host is waited for no more, though it holds its slot.
+    // The plan does not wait for a skipped node, although it still holds its slot.
     let mut skipped = rolling(Strategy::default());
     skipped.update(2);
     skipped.update(3);
@@ -399,7 +404,7 @@ fn a_plan_ends_when_no_host_has_it_in_hand() {
     );
     assert!(
         skipped.node(1).intent.is_some(),
-        "what it does it goes on doing"
+        "the host should keep its intent"
     );
 }
 
@@ -411,5 +416,8 @@ fn hosts_stop_staging_for_a_plan_that_ended() {
         .unwrap();
     assert_eq!(log.status(), Status::Cancelled);
     assert_eq!(log.node(2).intent, None);
-    assert!(log.node(3).intent.is_some(), "it is answered");
+    assert!(
+        log.node(3).intent.is_some(),
+        "a finished intent should be kept"
+    );
 }

@@ -1,4 +1,4 @@
-//! Members that come and go, and the tokens that let them in.
+//! Tests membership changes and join tokens.
 
 use super::rig::{Log, PLAN, WALL, name};
 use crate::access::principal::Role;
@@ -39,7 +39,7 @@ fn join(token: &str, number: u64, nonce: &str) -> Command {
     })
 }
 
-/// Three nodes, a join token and a viewer's.
+/// Returns three nodes with a join token and a viewer token.
 fn open_house() -> Log {
     let mut log = Log::of(3);
     log.state.head.next_member = 4;
@@ -126,7 +126,8 @@ fn members_stay_while_a_node_is_in_hand_but_the_one_that_is_removed_may_be_it() 
     for change in [demote(3), demote(2), remove(3, true)] {
         assert_eq!(log.refuses(1, open(change)), held);
     }
-    // It was put back from a backup, or its host is gone: chaos, seed 70249.
+    // An unreachable member can be removed, for example if its host is gone or was restored from a
+    // backup (chaos seed 70249).
     assert_eq!(log.refuses(1, open(remove(3, false))), None);
     assert_eq!(log.refuses(1, open(remove(2, false))), None);
     let busy = Refusal::NodeBusy {

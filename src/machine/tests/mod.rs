@@ -1,5 +1,8 @@
-//! What single entries do to a cluster that is well, one thing spoiled at a time: `rig` forms it and rolls it to where
-//! a test begins. How entries follow each other is the simulation's.
+//! Unit tests of the replicated state machine.
+//!
+//! Each test starts from a healthy cluster, changes one condition and checks the effect of
+//! individual log entries. `harness` forms the cluster and advances a plan to the test's starting
+//! point. Long sequences of entries are covered by the simulation in `tests/simulation`.
 
 mod approvals;
 mod canary;

@@ -1,4 +1,6 @@
-//! A permit as the log judges it: from the node's own host, of its grant's own term, and while the grant is fresh.
+//! Tests how `apply` validates a permit, the short lease that a host needs before a disruptive
+//! step. It must come from the node's own host, and a drain permit also needs a recent grant from
+//! the current term.
 
 use super::rig::{Log, PLAN, name};
 use crate::base::limits::GRANT_AGE_MAX;
@@ -48,7 +50,8 @@ fn a_first_begin_is_of_its_takes_term_and_comes_while_the_take_is_fresh() {
         log.refuses(2, log.first(2, PermitKind::Drain)),
         Some(of_old_term)
     );
-    // What was begun goes on under the next leader, however long it takes.
+    // After the drain permit, the update continues under the next leader regardless of the grant's
+    // age.
     permitted.state.head.clock.run_ms += GRANT_AGE_MAX.0 + 1;
     assert_eq!(
         permitted.refuses(2, permitted.first(2, PermitKind::Restart)),

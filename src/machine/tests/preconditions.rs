@@ -1,4 +1,5 @@
-//! What a plan rests on before its first node, and its point of no return.
+//! Tests the conditions that must hold before a plan updates its first node, and the point of no
+//! return of an irreversible release.
 
 use super::rig::{Log, PLAN, execute, healthy, name, new, spec};
 use crate::base::failure::Class;
@@ -18,6 +19,7 @@ use crate::plans::plan::{Direction, Status};
 use crate::plans::progress;
 use crate::plans::strategy::Strategy;
 
+/// Completes the state snapshot in progress, if any, with approvals from a majority.
 fn members_agree(log: &mut Log) {
     let Some(snapshot) = fence(&log.state).map(|fenced| fenced.id) else {
         return;
@@ -81,7 +83,7 @@ fn no_node_is_taken_before_every_backup_and_a_failed_one_pauses() {
     }
     assert_eq!(says(&mut log, 2, 3, Ok("b".to_owned())), None);
     log.update(2);
-    // As where it was skipped then.
+    // Remove the backup of `n3`, as if the node had been skipped when the snapshot was taken.
     log.state
         .snapshots
         .get_mut(&SnapshotId(2))
@@ -144,7 +146,7 @@ fn what_was_previewed_is_refused_once_one_of_its_nodes_runs_something_else() {
     assert_eq!(log.refuses(1, execute()), Some(Refusal::PreviewOutdated));
 }
 
-/// A roll that was typed in a node's first seconds was refused.
+/// Otherwise a plan that is started within seconds of a node joining would be rejected.
 #[test]
 fn the_first_report_of_a_node_is_no_change_since_the_preview() {
     let mut log = Log::of(3);
@@ -221,7 +223,8 @@ fn old_plans_leave_memory_though_nobody_asks_for_a_snapshot() {
     assert_eq!(log.state.plans.len(), RECENT_PLANS_KEPT + 1);
 }
 
-/// `status` advised it, and it took a healthy database down.
+/// Rolling back an earlier plan for the same irreversible release would take a healthy database
+/// down.
 #[test]
 fn no_other_plan_for_the_same_release_leads_back_either() {
     let mut log = Log::rolling(3, Strategy::default());
@@ -243,7 +246,8 @@ fn no_other_plan_for_the_same_release_leads_back_either() {
     );
 }
 
-/// Its download failed, on a node that was down on the release before and did not get well on the way back.
+/// The node was already down on the previous release and did not recover in the rollback. The new
+/// release never ran there.
 #[test]
 fn a_release_is_not_blamed_for_the_one_that_a_node_goes_back_to() {
     let mut log = Log::rolling(3, Strategy::default());

@@ -1,4 +1,4 @@
-//! A scope says who takes a release back, whatever the plan says.
+//! Tests a scope's rollback preference (automatic or manual), which overrides the plan's strategy.
 
 use super::quarantine::{fails, revoke, trusted};
 use super::rig::{Log, PLAN, name};
@@ -19,7 +19,7 @@ fn prefers(log: &mut Log, number: u64, rollback: RollbackPreference) {
     });
 }
 
-/// The second node is updated.
+/// Gives nodes 1, 2, ... a scope each with these preferences, and updates `n2`.
 fn rolling(preferences: &[RollbackPreference], strategy: Strategy) -> Log {
     let mut log = Log::rolling(3, strategy);
     for (number, rollback) in (1..).zip(preferences) {

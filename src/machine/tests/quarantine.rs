@@ -1,4 +1,5 @@
-//! Releases that are not rolled: how they come into quarantine and out of it, and what follows for a plan.
+//! Tests quarantined and revoked releases: how a release enters and leaves quarantine, and the
+//! effect on a plan.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,7 +29,8 @@ fn lift() -> Command {
     Command::LiftQuarantine(LiftQuarantine { sha256 })
 }
 
-/// The second node fails and goes back; the first keeps it.
+/// Returns a plan that ended after `n3` failed with `class` and rolled back. `n2` stays on the
+/// release.
 fn ended_for(class: Class) -> Log {
     let mut log = Log::rolling(3, Strategy::default());
     log.update(2);
@@ -56,7 +58,7 @@ pub fn fails(log: &mut Log, class: Class) {
     log.answer(3, failed, true).unwrap();
 }
 
-/// Since before the plan, as in a log that was read from the beginning.
+/// Inserts a trusted repository directly, as if it had been added before the plan.
 pub fn trusted(log: &mut Log) -> Repository {
     let repository = Repository {
         url: format!("{ALLOWED}releases"),
@@ -103,7 +105,8 @@ fn a_release_that_never_got_healthy_is_not_tried_again_until_somebody_says_so() 
     assert!(log.order(create()).is_ok());
     let again = log.order(lift());
     assert!(matches!(again, Err(Refusal::NotQuarantined { .. })));
-    // Who named a wrong version may correct that at once.
+    // A version mismatch does not quarantine the release, so the operator can correct the version
+    // immediately.
     let mut log = ended_for(Class::VersionMismatch);
     assert!(log.order(create()).is_ok());
 }
@@ -131,7 +134,7 @@ fn revoked_while_staged_nothing_of_it_reaches_a_node() {
     trusted(&mut log);
     assert_eq!(revoke(&mut log, 1), Ok(Reply::Done));
     assert_eq!(log.status(), Status::Failed);
-    assert!(log.node(2).intent.is_none(), "its host goes on staging");
+    assert!(log.node(2).intent.is_none(), "the host should stop staging");
     assert!(matches!(log.order(create()), Err(Refusal::Revoked { .. })));
     assert!(matches!(log.order(lift()), Err(Refusal::Revoked { .. })));
 }
@@ -191,7 +194,7 @@ fn a_revocation_stays_whatever_older_metadata_or_a_person_says() {
     ));
 }
 
-/// What is being rolled was judged by what was trusted before, or by nothing.
+/// The active plan's release was checked against the previous repository, or against none.
 #[test]
 fn nothing_is_trusted_anew_in_the_middle_of_a_roll_and_the_hours_stay() {
     let mut log = Log::staging(3, Strategy::default());
@@ -217,6 +220,6 @@ fn nothing_is_trusted_anew_in_the_middle_of_a_roll_and_the_hours_stay() {
     log.order(Command::ScheduleRolls(schedule)).unwrap();
     assert_eq!(log.order(trust("other")), Ok(Reply::Done));
     assert_eq!(log.state.repositories[&()].window, window);
-    // The administrator's new word revokes nothing.
+    // Trusting a new repository clears the old one's revocations.
     assert!(log.state.quarantine.is_empty());
 }

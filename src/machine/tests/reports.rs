@@ -1,4 +1,5 @@
-//! What a host's report moves, which of them are believed, and what frees a slot.
+//! Tests host reports: which are accepted, how they change a node's status, and which free its slot
+//! in the disruption budget.
 
 use super::rig::{Log, PLAN, healthy, name, new, old, updated};
 use crate::base::digest::Digest;
@@ -11,7 +12,7 @@ use crate::plans::plan::Status as PlanStatus;
 use crate::plans::progress::Step;
 use crate::plans::strategy::{OnNodeFailure, Strategy};
 
-/// A failed node pauses the plan, and so stays where it failed.
+/// A strategy that pauses on a failure, so that the failed node's status can be inspected.
 fn pausing() -> Strategy {
     Strategy {
         on_node_failure: OnNodeFailure::Pause,
@@ -242,7 +243,7 @@ fn a_slot_is_freed_by_a_database_that_serves_or_that_was_never_touched() {
         log.node(2).database = database.clone();
         log.answer(2, returned(), acted).unwrap();
         assert_eq!(log.holds_slot(2), held, "{database:?}, acted: {acted}");
-        // A later word of the same generation may free it still.
+        // A later report for the same generation can still free the slot.
         log.node(2).database = old.clone();
         log.answer(2, returned(), acted).unwrap();
         assert!(!log.holds_slot(2));

@@ -1,4 +1,4 @@
-//! What is refused before a plan exists, and again before it starts.
+//! Tests the validation of a plan when it is created, and again when it is executed.
 
 use super::rig::{ALLOWED, Log, PLAN, execute, healthy, new, old, release, spec};
 use crate::base::digest::Digest;
@@ -146,7 +146,7 @@ fn a_node_that_runs_a_newer_version_or_another_file_is_refused_unless_the_plan_a
     };
     assert!(ask(&runs("1.0.9"), false) && ask(&runs(&new().version), false));
     assert!(!ask(&runs("1.1.1"), false) && ask(&runs("1.1.1"), true));
-    // `version_with_v`
+    // A `v` prefix and build metadata are ignored.
     assert!(!ask(&runs("v1.3.0"), false) && ask(&runs("v1.1.0+build5"), false));
     let mut drifted = Log::of(3);
     drifted.node(2).database.installed = Some(Digest::of(b"by hand"));
@@ -181,11 +181,13 @@ fn a_budget_leaves_a_majority_and_its_own_floor_standing() {
     assert!(is_unsafe(ask(3, 0, None, false)));
     assert_eq!(ask(3, 1, Some(2), false), None);
     assert!(is_unsafe(ask(3, 1, Some(3), false)));
-    // Two of three voters' hosts down are no majority; of two voters there never was one to lose.
+    // Two of three voters down would lose the majority. With only two voters, the rule does not
+    // apply.
     assert!(is_unsafe(ask(3, 2, Some(1), false)));
     assert_eq!(ask(5, 2, None, false), None);
     assert!(is_unsafe(ask(5, 3, Some(2), false)));
-    // Of twelve hosts five vote: so many others may be down that a majority of those is left.
+    // Five of twelve hosts are voters. The budget may cover any number of hosts that can leave
+    // three voters up.
     let mut large = Log::of(12);
     let voters = &mut large.state.head.membership.voters;
     voters.retain(|member| member.0 <= 5);
@@ -201,7 +203,8 @@ fn a_budget_leaves_a_majority_and_its_own_floor_standing() {
     assert!(is_unsafe(down(10)));
     assert_eq!(ask(2, 1, Some(1), false), None);
     assert_eq!(ask(2, 2, Some(1), false), None);
-    // No word of downtime to who only left out the `%`.
+    // A count that was probably meant as a percentage must not be reported as needing
+    // `--allow-downtime`.
     assert!(is_unsafe(ask(3, 50, None, false)));
     assert_eq!(ask(1, 1, None, false), Some(Refusal::NoSecondNode));
     assert_eq!(ask(1, 1, None, true), None);

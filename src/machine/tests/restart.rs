@@ -1,4 +1,4 @@
-//! Restarts: a plan that brings nothing new.
+//! Tests restart plans, which install no new release.
 
 use super::rig::{Log, PLAN, execute, healthy, name, old, release, spec, updated};
 use crate::base::digest::Digest;
@@ -70,7 +70,7 @@ fn a_database_that_does_not_say_what_it_runs_is_named() {
     assert_eq!(log.status(), Status::Pending);
 }
 
-/// Whoever has nothing rolled wants every node to stay as it is.
+/// A hold means that no node may be disrupted, even without a new release.
 #[test]
 fn a_hold_also_stops_a_restart() {
     let mut log = Log::of(3);

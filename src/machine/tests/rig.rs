@@ -1,4 +1,8 @@
-//! A formed cluster as the log knows it, every database healthy on the old binary, and one way in: entries.
+//! The test harness: a cluster state to which tests apply log entries directly, without Raft or
+//! hosts.
+//!
+//! Nodes are identified by number, so node 2 is `n2`. Node 1 is the leader, and every database
+//! starts healthy on the old binary.
 
 use std::collections::BTreeSet;
 
@@ -27,16 +31,17 @@ pub const WALL: u64 = 1_795_000_000_000;
 pub const ALLOWED: &str = "https://a.example/";
 const LEADER: MemberId = MemberId(1);
 
+/// A cluster state, with the term and wall time to use for the next entry.
 pub struct Log {
     pub state: State,
     pub term: u64,
     pub wall_ms: u64,
-    /// What the newest entry recorded.
+    /// The journal facts that the newest entry recorded.
     pub facts: Vec<Fact>,
 }
 
 impl Log {
-    /// `n1` founded it and leads.
+    /// Forms a cluster of `nodes` voters, which `n1` leads.
     pub fn of(nodes: u64) -> Self {
         let mut log = Self {
             state: State::default(),
@@ -62,7 +67,7 @@ impl Log {
         log
     }
 
-    /// A plan of that strategy over all nodes, each of which has the binary.
+    /// Forms a cluster and starts a plan that every node has staged.
     pub fn rolling(nodes: u64, strategy: Strategy) -> Self {
         let mut log = Self::staging(nodes, strategy);
         for number in 1..=nodes {
@@ -78,6 +83,7 @@ impl Log {
         log
     }
 
+    /// Forms a cluster and starts a plan that no node has staged yet.
     pub fn staging(nodes: u64, strategy: Strategy) -> Self {
         let mut log = Self::of(nodes);
         log.order(Command::CreatePlan(spec(strategy))).unwrap();
@@ -93,6 +99,7 @@ impl Log {
         }
     }
 
+    /// Applies one log entry that `actor` proposed.
     pub fn enter(&mut self, actor: Principal, command: Command) -> Result<Reply, Refusal> {
         let submission = Submission {
             elapsed_ms: 0,
@@ -124,13 +131,14 @@ impl Log {
         self.enter(Principal::Token { id, role }, command)
     }
 
-    /// The leader's command, which is accepted.
+    /// Applies a command from the leader and asserts that it is accepted.
     pub fn lead(&mut self, command: Command) {
         let result = self.member_says(LEADER.0, command);
         assert!(result.is_ok(), "{result:?}");
     }
 
-    /// Asked of the log and nothing kept of it.
+    /// Returns the rejection, if any, that this member's command would get. Does not change the
+    /// state.
     pub fn refuses(&self, number: u64, command: Command) -> Option<Refusal> {
         self.again().member_says(number, command).err()
     }
@@ -143,7 +151,7 @@ impl Log {
         }
     }
 
-    /// What the node's own host reports of its newest generation.
+    /// Applies a report from the node's host for its newest generation.
     pub fn report(&mut self, number: u64, report: Report) -> Result<Reply, Refusal> {
         let node = self.node(number);
         let seen = Observation {
@@ -160,25 +168,28 @@ impl Log {
         self.report(number, Report::Answered { answer, acted })
     }
 
-    /// Granted, begun, and past its boundary.
+    /// Grants the node's update and accepts its drain and restart permits, which takes it past its
+    /// commit point.
     pub fn works(&mut self, number: u64) {
         self.lead(self.grant(number, Purpose::Update, &[]));
         self.permit(number, PermitKind::Drain).unwrap();
         self.permit(number, PermitKind::Restart).unwrap();
     }
 
-    /// Its whole way, to the answer that it runs the plan's binary.
+    /// Runs the node's update to a successful result.
     pub fn update(&mut self, number: u64) {
         self.works(number);
         self.node(number).database = healthy(new());
         self.answer(number, updated(), true).unwrap();
     }
 
+    /// Applies the node's first request for this permit.
     pub fn permit(&mut self, number: u64, kind: PermitKind) -> Result<Reply, Refusal> {
         let permit = self.first(number, kind);
         self.member_says(number, permit)
     }
 
+    /// Builds the node's first request for this permit.
     pub fn first(&self, number: u64, kind: PermitKind) -> Command {
         let node = &self.state.nodes[&name(number)];
         let permit = Permit {
@@ -190,7 +201,7 @@ impl Log {
         Command::AcceptPermit(AcceptPermit { node, permit })
     }
 
-    /// On evidence that saw all nodes, these of them unhealthy.
+    /// Builds a grant whose evidence covers all nodes and shows the listed ones as unhealthy.
     pub fn grant(&self, number: u64, purpose: Purpose, sick: &[u64]) -> Command {
         let sick: BTreeSet<NodeName> = sick.iter().map(|number| name(*number)).collect();
         let seen = |node: &NodeName| Evidence {
@@ -209,7 +220,7 @@ impl Log {
         })
     }
 
-    /// The gate that shut before a leader's command.
+    /// Returns the safety check, if any, that would block this command from the leader.
     pub fn shut(&self, command: Command) -> Option<Gate> {
         match self.refuses(LEADER.0, command) {
             Some(Refusal::GateShut { blocked }) => Some(blocked.gate),
@@ -217,6 +228,7 @@ impl Log {
         }
     }
 
+    /// Whether this command from the leader would be rejected as a stale decision.
     pub fn is_stale(&self, command: Command) -> bool {
         let refused = self.refuses(LEADER.0, command);
         matches!(refused, Some(Refusal::StaleDecision { .. }))
@@ -234,6 +246,7 @@ impl Log {
         self.state.plans[&PLAN].status.clone()
     }
 
+    /// Returns the nodes that the plan's rollback covers, if it has one.
     pub fn scope(&self) -> Option<Scope> {
         let turn = self.state.plans[&PLAN].turn.as_ref();
         turn.map(|turn| turn.scope.clone())
@@ -244,7 +257,8 @@ impl Log {
         found.expect("the plan has the node")
     }
 
-    /// Where the node stands in the plan, and for what class of failure.
+    /// Returns the name of the node's status in the plan, followed by the failure class if there is
+    /// one.
     pub fn stands(&self, number: u64) -> String {
         let progress = &self.state.plans[&PLAN].nodes[&name(number)];
         match &progress.status {

@@ -1,4 +1,5 @@
-//! A snapshot from its proposal to its end, one thing in its way at a time.
+//! Tests state snapshots (digests of the cluster state that a majority signs) and their write
+//! fence. Also covers cache invalidation and journal pruning.
 
 use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair as _};
 
@@ -31,6 +32,7 @@ fn propose(log: &mut Log, expected: Option<Digest>) -> SnapshotId {
     }
 }
 
+/// Applies a member's approval with the digest that it computed.
 fn found(log: &mut Log, snapshot: SnapshotId, member: u64, found: Digest) {
     let node = name(member);
     let approve = ApproveSnapshot {
@@ -70,7 +72,7 @@ fn a_majority_that_holds_the_same_records_ends_it_and_the_third_is_told_apart() 
     assert_eq!(
         records(&log.state).unwrap(),
         digest,
-        "reports and clocks are no records"
+        "reports and clocks must not affect the digest"
     );
     found(&mut log, id, 3, Digest::of(b"a flipped bit"));
     found(&mut log, id, 1, digest);
@@ -94,7 +96,7 @@ fn the_fence_comes_down_whoever_is_silent() {
     passes(&mut log, 1);
     assert!(matches!(at(&log, id).status, Status::Aborted { .. }));
     assert!(log.order(create()).is_ok());
-    // Who wakes late changes nothing.
+    // A late approval changes nothing.
     found(&mut log, id, 2, digest);
     assert!(matches!(at(&log, id).status, Status::Aborted { .. }));
 }
@@ -127,7 +129,8 @@ fn it_waits_for_a_node_in_hand_and_for_the_one_before_it_and_not_for_ever() {
     held(&mut log, Some(slot));
     let (first, second) = (propose(&mut log, None), propose(&mut log, None));
     assert!(fence(&log.state).is_none());
-    // The plan goes on, and may wait for its hours: that keeps nobody from a backup.
+    // An active plan that holds no slot does not block a snapshot. It may wait hours for its
+    // window.
     held(&mut log, None);
     passes(&mut log, 1);
     assert_eq!(fence(&log.state).map(|fenced| fenced.id), Some(first));
@@ -140,7 +143,7 @@ fn it_waits_for_a_node_in_hand_and_for_the_one_before_it_and_not_for_ever() {
     assert!(!at(&log, second).is_open() && !at(&log, third).is_open());
 }
 
-/// I20: floors only rise, however many there are.
+/// I20: minimum cache epochs never decrease, even when the number of keys exceeds the limit.
 #[test]
 fn what_was_changed_is_never_served_again_from_before() {
     let mut log = Log::of(3);
@@ -158,11 +161,12 @@ fn what_was_changed_is_never_served_again_from_before() {
     assert_eq!(
         invalidate(&many, 9),
         (Ok(Reply::Done), [9, 9]),
-        "one for all"
+        "too many keys should collapse into one minimum epoch"
     );
 }
 
-/// Whoever has a record with whose hash a snapshot ended has all before it.
+/// The journal is a hash chain, so an export that includes a snapshot's final hash includes every
+/// earlier record.
 #[test]
 fn of_the_journal_goes_only_what_a_snapshot_proves_to_be_in_an_export() {
     let mut log = Log::of(3);
@@ -173,7 +177,7 @@ fn of_the_journal_goes_only_what_a_snapshot_proves_to_be_in_an_export() {
         found(&mut log, id, member, digest);
     }
     let Status::Committed { chain, journal, .. } = at(&log, id).status else {
-        panic!("it was taken");
+        panic!("the snapshot should be committed");
     };
     let mut prune = |chain| log.order(Command::PruneJournal(PruneJournal { chain }));
     assert_eq!(prune(early), Err(Refusal::NotExported));

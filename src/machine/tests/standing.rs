@@ -1,4 +1,5 @@
-//! Where a group of nodes stands: what runs there and what is under way, decided together.
+//! Tests the status of a scope (a group of nodes): its residency, which is what the nodes run, and
+//! its transition, which is the operation in progress.
 
 use std::collections::BTreeSet;
 
@@ -57,7 +58,6 @@ fn forwards_and_back() {
     assert_eq!(of(&log, 1..=3), (LegacyOnly, Idle));
 }
 
-/// It hid the one that was being rolled.
 #[test]
 fn a_plan_that_waits_says_nothing_while_another_is_rolled() {
     let mut log = Log::rolling(3, Strategy::default());
@@ -86,8 +86,8 @@ fn back(log: &mut Log) {
     .unwrap();
 }
 
-/// Four nodes with that under way. Once the plan has begun n4 is updated; its database is down, so it says nothing of what
-/// runs.
+/// Returns four nodes in the given transition. If the plan has started, `n4` is updated. Its
+/// database is down, so it does not affect the residency.
 fn under_way(transition: Transition) -> Log {
     let mut log = Log::of(4);
     if transition == AwaitingCutover {

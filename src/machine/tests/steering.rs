@@ -1,4 +1,5 @@
-//! An operator's hand on plans and slots: what each act does from where, and what it does not do twice.
+//! Tests operator commands on plans and slots: edit, pause, resume, cancel, roll back, skip, retry
+//! and release. Covers the statuses in which each is allowed, and that repeating one is a no-op.
 
 use std::collections::BTreeSet;
 
@@ -142,7 +143,7 @@ fn a_plan_is_cancelled_from_wherever_it_does_not_go_back() {
     paused_forward.order(CANCEL).unwrap();
     assert_eq!(paused_forward.status(), Status::Cancelled);
     assert!(is_wrong(paused(Direction::Back, false).order(CANCEL)));
-    // A node that stays ill kept a cancelled plan alive for ever.
+    // A node that stays unhealthy must not keep a cancelled plan active.
     let mut ill = rolling();
     ill.plan().strategy.on_node_failure = OnNodeFailure::Pause;
     ill.works(2);
@@ -158,7 +159,7 @@ fn a_plan_is_cancelled_from_wherever_it_does_not_go_back() {
     ill.state.head.clock.run_ms += 90_000;
     ill.order(CANCEL).unwrap();
     assert_eq!(ill.status(), Status::Cancelled);
-    // It said that nobody had been out of the balancer for a second, of a node that still was.
+    // The downtime must include a node that is still out of rotation.
     assert!(ill.plan().cost.away_longest_ms >= 90_000);
     let mut back = rolling();
     back.update(2);
@@ -189,7 +190,7 @@ fn a_live_plan_turns_as_a_whole_and_once() {
     assert!(is_wrong(log.order(rollback(None))));
 }
 
-/// All nodes are updated, but for `n1`, which an operator skipped.
+/// Returns a plan that ended with every node updated except `n1`, which an operator skipped.
 fn ended() -> Log {
     let mut log = Log::rolling(
         3,
@@ -207,7 +208,7 @@ fn ended() -> Log {
     log
 }
 
-/// It was said to be still on the new release, which it had never got.
+/// The result must not list the node as still on a release that it never installed.
 #[test]
 fn a_node_skipped_before_its_boundary_has_nothing_to_go_back_from() {
     let mut log = rolling();
@@ -234,7 +235,7 @@ fn a_plan_that_ended_is_taken_back_by_one_of_its_own() {
     let mut part = log.again();
     part.order(rollback(Some(&[3]))).unwrap();
     assert_eq!(names(&part, PlanId(2)), [name(3)]);
-    // It runs the release no more, or never ran anything else: there is nowhere to go back to.
+    // A node that no longer runs the release has nothing to roll back.
     log.node(3).database = healthy(old());
     log.order(rollback(None)).unwrap();
     assert_eq!(names(&log, PlanId(2)), [name(2)]);
@@ -279,13 +280,13 @@ fn a_slot_is_released_of_a_host_that_is_not_heard_and_off_where_it_began() {
     let mut unbegun = log.again();
     unbegun.order(release(false, false)).unwrap();
     assert!(!unbegun.holds_slot(2));
-    assert_eq!(unbegun.stands(2), "Staged", "no permit was given there");
+    assert_eq!(unbegun.stands(2), "Staged", "no permit was accepted");
     log.permit(2, PermitKind::Drain).unwrap();
     let open = log.again().order(release(false, false));
     assert_eq!(open, Err(Refusal::PermitOpen { node: node() }));
     let mut drained = log.again();
     drained.order(release(true, false)).unwrap();
-    assert_eq!(drained.stands(2), "Staged", "nothing was swapped there");
+    assert_eq!(drained.stands(2), "Staged", "the binary was not swapped");
     log.permit(2, PermitKind::Restart).unwrap();
     let given = log.generation(2);
     log.order(release(true, false)).unwrap();
@@ -293,7 +294,7 @@ fn a_slot_is_released_of_a_host_that_is_not_heard_and_off_where_it_began() {
     assert_eq!(
         log.stands(2),
         "Granted",
-        "it is past its boundary, and nobody knows how far"
+        "past the commit point, the node may run either binary"
     );
     let (plan, reason) = (PLAN, String::new());
     let mut skipped = rolling();
@@ -308,8 +309,8 @@ fn a_slot_is_released_of_a_host_that_is_not_heard_and_off_where_it_began() {
     );
 }
 
-/// Seed 7051569: it held a slot since an earlier plan, something else arrived than what was asked for, and the next grant
-/// took it all the same.
+/// The node holds a slot from an earlier plan, and its download had the wrong digest. A retry must
+/// stage again before the next grant (simulation seed 7051569).
 #[test]
 fn what_did_not_arrive_is_fetched_again_though_the_node_holds_a_slot() {
     let mut log = Log::staging(3, Strategy::default());

@@ -1,4 +1,5 @@
-//! What the journal tells people: of each moment of a roll one sentence, and who acted by a name they know.
+//! Tests the journal's human-readable output: one sentence per stage of an update, and recognizable
+//! actor names.
 
 use super::rig::{Log, healthy, new, old, updated};
 use crate::access::principal::{Principal, Role};

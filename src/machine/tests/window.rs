@@ -1,4 +1,4 @@
-//! A plan that takes nodes at some hours only.
+//! Tests maintenance windows, which limit the hours in which a plan updates nodes.
 
 use super::rig::{Log, PLAN, spec};
 use crate::machine::commands::{Command, OverrideGate, Purpose, RollBackPlan, Tick};
@@ -36,13 +36,17 @@ fn shut(log: &mut Log, number: u64) -> Option<Gate> {
 fn nodes_are_taken_within_it_and_back_when_it_ends() {
     assert_eq!(shut(&mut rolling_at(HOUR), 2), Some(Gate::Window));
     assert_eq!(shut(&mut rolling_at(2 * HOUR), 2), None);
-    // Three take well over two minutes, and each 47 seconds.
+    // Each node needs 47 seconds, so the plan's three do not fit into the last two minutes.
     let late = 4 * HOUR - 2 * MINUTE;
     assert_eq!(shut(&mut rolling_at(late), 2), Some(Gate::Window));
     let mut log = rolling_at(2 * HOUR);
     log.update(2);
     log.wall_ms = MONDAY + late;
-    assert_eq!(shut(&mut log, 3), None, "what has begun goes on");
+    assert_eq!(
+        shut(&mut log, 3),
+        None,
+        "a started plan only needs time for the next node"
+    );
     log.wall_ms = MONDAY + 4 * HOUR - MINUTE / 2;
     assert_eq!(shut(&mut log, 3), Some(Gate::Window));
 }

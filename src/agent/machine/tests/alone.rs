@@ -1,5 +1,4 @@
-//! A host without quorum: it finishes what it began, undrains, starts what is down, and restores once. And what
-//! other hands do is noticed.
+//! Tests recovery on a host without a quorum, and the detection of external changes.
 
 use super::rig::{Rig, binary, new, old, stage, update};
 use crate::agent::machine::ledger::Alone;
@@ -138,7 +137,7 @@ fn unknown_hands_are_noticed_once_and_our_own_are_not() {
     rig.pid = 78;
     rig.pass(5_000);
     assert_eq!(rig.notices().len(), 1);
-    // A supervisor starts what is installed, and nothing else.
+    // The supervisor starts only the installed binary, so any other is an external change.
     let mut rig = Rig::new();
     rig.running = Some(Digest::of(b"somebody else's"));
     rig.pass(5_000);
@@ -169,7 +168,10 @@ fn alone_a_node_kept_from_traffic_for_work_that_is_not_begun_is_given_back() {
     while rig.ready {
         rig.pass(250);
     }
-    assert!(!rig.drained, "its adapter is told after a while");
+    assert!(
+        !rig.drained,
+        "the adapter drains only after the grace period"
+    );
     rig.grants.clear();
     rig.intend(update());
     rig.contact = false;
@@ -191,7 +193,7 @@ fn alone_a_database_that_runs_is_left_to_run_however_sick() {
     );
 }
 
-/// An updated node whose binary stops serving without a quorum: it is started, and has the time of its plan.
+/// An updated node crashes without a quorum. The host starts it and waits for the plan's timeouts.
 #[test]
 fn alone_what_was_started_has_the_time_of_its_plan_to_serve_before_the_way_back_is_taken() {
     let mut rig = Rig::new();
@@ -232,7 +234,7 @@ fn alone_it_starts_what_ran_here_and_what_was_good_here() {
     }
 }
 
-/// `apt_then_reboot`, where systemd or PM2 start what is installed.
+/// A package upgrade followed by a reboot, after which systemd or PM2 starts the installed binary.
 #[test]
 fn a_file_that_somebody_installed_and_that_never_serves_gives_way_to_the_last_good_one() {
     let mut rig = Rig::new();
@@ -242,7 +244,11 @@ fn a_file_that_somebody_installed_and_that_never_serves_gives_way_to_the_last_go
     (rig.running, rig.installed) = (Some(packaged), packaged);
     let deadlines = Deadlines::default();
     rig.pass(deadlines.start.0 + deadlines.verify.0 - 2_000);
-    assert_eq!(rig.acts, Vec::<&str>::new(), "it gets its time");
+    assert_eq!(
+        rig.acts,
+        Vec::<&str>::new(),
+        "no restore before the timeouts"
+    );
     rig.pass(5_000);
     assert_eq!(rig.acts, ["prepare", "swap", "stop", "start"]);
     assert_eq!(rig.running, Some(old().digest));
@@ -252,7 +258,7 @@ fn a_file_that_somebody_installed_and_that_never_serves_gives_way_to_the_last_go
         "{told:?}"
     );
 
-    // What an operator accepted stays, and so does what serves.
+    // A binary stays if an operator accepted it or it is healthy.
     for accepted in [true, false] {
         let mut rig = Rig::new();
         rig.pass(2_000);
@@ -303,8 +309,17 @@ fn alone_a_database_that_is_well_and_ill_by_turns_has_its_file_swapped_once() {
         rig.pass(1_000);
     }
     let swaps = rig.acts.iter().filter(|act| **act == "swap");
-    assert_eq!(swaps.count(), 2, "there and back: {:?}", rig.acts);
+    assert_eq!(
+        swaps.count(),
+        2,
+        "expected one swap and its undo: {:?}",
+        rig.acts
+    );
     rig.sick.insert(new().digest);
     rig.pass(75_000);
-    assert_eq!(rig.running, Some(old().digest), "ill for good");
+    assert_eq!(
+        rig.running,
+        Some(old().digest),
+        "a database that stays unhealthy should be restored"
+    );
 }

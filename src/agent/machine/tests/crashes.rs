@@ -1,5 +1,5 @@
-//! A daemon that dies before or after any act goes on with the same step, and no step is done twice with
-//! effect.
+//! Tests daemon crashes and reboots. After a crash before or after any effect, the work resumes at
+//! the same step, and no step takes effect twice.
 
 use super::rig::{Dies, Rig, new, old, rollback, stage, update};
 use crate::agent::machine::Effect;
@@ -111,17 +111,17 @@ fn a_reboot_ends_every_lease() {
     while !rig.entered().contains(&Step::Swapping) {
         rig.pass(250);
     }
-    // A moment after it asked, so that the lease alone could keep it from acting.
+    // Reboot right after a request, while the lease would still be valid by its time alone.
     let asked = rig.asked.len();
     while rig.asked.len() == asked {
         rig.pass(250);
     }
     let granted = rig.asked.last().cloned().expect("it asked");
-    // Another boot: its clock may well read what it read when the permit was sent.
+    // After a reboot, the clock can have the same value as when the permit was requested.
     rig.now.boot = crate::base::digest::Digest::of(b"another boot");
     rig.applied.open.push(granted.clone());
     rig.crash();
-    // Balancers get their time anew.
+    // The drain grace period starts over.
     while rig.asked.last() == Some(&granted) {
         assert!(!rig.acts.contains(&"swap"));
         rig.pass(250);
@@ -166,7 +166,7 @@ fn nothing_begins_while_an_older_act_is_in_flight() {
     assert_eq!(
         rig.acts.last(),
         Some(&"flush"),
-        "the older one has not ended"
+        "the previous effect is still running"
     );
     rig.release();
     assert!(matches!(rig.finish(), Answer::RolledBack { .. }));

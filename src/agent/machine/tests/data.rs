@@ -1,5 +1,5 @@
-//! A release that changes the form of the data: they are copied while the database is down, and a host that is alone
-//! gives up nothing that clients wrote.
+//! Tests releases that change the data format. The data is copied while the database is down, and a
+//! host never discards client writes automatically.
 
 use super::rig::{Rig, new, old};
 use crate::agent::machine::{Failure, FailureKind, With};
@@ -26,7 +26,8 @@ fn they_are_copied_between_stop_and_start() {
     rig.assert_clean();
 }
 
-/// A release that was taken back after its update had ended started with arguments that it did not know.
+/// A rollback after a finished update must not start the old binary with arguments that it does not
+/// support.
 #[test]
 fn what_ran_before_starts_as_it_ran_then() {
     for returns in [false, true] {
@@ -71,7 +72,7 @@ fn alone_a_host_goes_back_only_where_no_client_wrote() {
     }
 }
 
-/// The log had not heard that the node served, and turned by itself.
+/// The cluster can start an automatic rollback without knowing that the node has served clients.
 #[test]
 fn only_a_person_has_a_host_give_up_what_clients_wrote() {
     for (has_served, keeps_writes) in [(true, true), (true, false), (false, true)] {
@@ -112,7 +113,7 @@ fn alone_a_host_never_goes_back_from_what_is_irreversible() {
             rig.host.ledger.startable().contains(&old().digest),
             !irreversible
         );
-        // The last resort, by hand.
+        // As a last resort, an operator installs the old binary manually.
         (rig.installed, rig.running) = (old().digest, Some(old().digest));
         rig.pass(300_000);
         assert_eq!(rig.host.ledger.good, Some(old()));

@@ -1,4 +1,4 @@
-//! A node that is out of the balancer while somebody works on its host.
+//! Tests an operator's drain, which keeps a node out of rotation during host maintenance.
 
 use super::rig::{Rig, old};
 use crate::base::digest::Digest;
@@ -27,7 +27,7 @@ fn it_returns_when_its_time_is_over_and_was_never_restarted() {
     rig.assert_clean();
 }
 
-/// A kernel update takes the host out of the cluster, and the database with it.
+/// Maintenance such as a kernel update reboots the host and stops the database.
 #[test]
 fn a_reboot_and_a_lost_quorum_change_nothing() {
     let mut rig = drained();
@@ -38,7 +38,10 @@ fn a_reboot_and_a_lost_quorum_change_nothing() {
     rig.now.ms = 10_000;
     rig.crash();
     rig.pass(60_000);
-    assert_eq!(rig.starts, 0, "whoever works there starts it");
+    assert_eq!(
+        rig.starts, 0,
+        "only the operator may start a drained database"
+    );
     (rig.running, rig.pid) = (Some(old().digest), 7);
     rig.pass(60_000);
     assert!(!rig.ready);

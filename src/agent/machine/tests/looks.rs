@@ -1,4 +1,5 @@
-//! What a look is worth: which is taken in, how old one may be, what it counts for, what it says in words.
+//! Tests health probes: which ones are accepted, how old they may be, and how they are counted and
+//! described.
 
 use super::rig::{Dies, Rig, new, old, update};
 use crate::agent::machine::{
@@ -60,7 +61,7 @@ fn on_a_look_older_than_a_second_nothing_is_asked_for() {
         let mut rig = Rig::new();
         rig.tell(Input::HealthProbe(rig.probe()));
         rig.now.ms += age_ms;
-        // Nothing is to be laid out for it first.
+        // A drain has no files to prepare before it requests its permit.
         rig.give(Goal::Drain);
         let actions = advance(&mut rig.host, Input::Applied(rig.applied), rig.now);
         let permits = |action: &&Action| matches!(action, Action::Ask(_));
@@ -109,7 +110,10 @@ fn a_node_that_is_kept_from_traffic_is_reported_as_drained() {
     while rig.ready {
         rig.pass(250);
     }
-    assert!(!rig.drained, "its adapter is told after a while");
+    assert!(
+        !rig.drained,
+        "the adapter drains only after the grace period"
+    );
     rig.installed = Digest::of(b"somebody else's");
     rig.tell(Input::HealthProbe(rig.probe()));
     let said = rig.host.ledger.outbox.last().expect("a notice");
@@ -120,7 +124,7 @@ fn a_node_that_is_kept_from_traffic_is_reported_as_drained() {
 
 #[test]
 fn what_this_machine_did_is_no_unknown_hand_whoever_keeps_the_process() {
-    // It was there before its start ended as failed.
+    // The process appears although the start effect reports a failure.
     let mut rig = Rig::new();
     rig.kept = false;
     rig.revives_before = Some("start");
@@ -128,7 +132,7 @@ fn what_this_machine_did_is_no_unknown_hand_whoever_keeps_the_process() {
     rig.intend(update());
     assert!(matches!(rig.finish(), Answer::Updated { .. }));
     assert_eq!(rig.notices(), Vec::<&Notice>::new());
-    // The daemon that started it did not live to see it.
+    // The daemon crashes after it starts the process.
     let mut rig = Rig::new();
     rig.kept = false;
     rig.contact = false;

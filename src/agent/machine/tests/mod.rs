@@ -1,5 +1,7 @@
-//! Scenarios of one host against a model of its database, disk and log: `rig` is the model, each other file a
-//! family of scenarios. Time moves only when a scenario says so.
+//! Unit tests of the host state machine.
+//!
+//! `harness` models the database, the disk and the Raft log around one host. Every other file tests
+//! one feature against it. Time advances only when a test advances it.
 
 mod rig;
 

@@ -1,4 +1,5 @@
-//! Begins that are not granted, lapse, or come too late; generations that replace one another.
+//! Tests permits that are rejected, expire or arrive late, and generations that supersede each
+//! other.
 
 use super::rig::{Rig, new, old, rollback, stage, update};
 use crate::agent::machine::{Failure, FailureKind, Input};
@@ -26,7 +27,7 @@ fn a_begin_that_is_not_granted_gives_the_node_back() {
         rig.assert_clean();
         let attempts: Vec<_> = rig.asked.iter().map(|permit| permit.attempt).collect();
         assert!(attempts.windows(2).all(|pair| pair[0] < pair[1]));
-        // Granted after all: that generation is over for this host.
+        // Granting permits now has no effect, because the generation has ended on this host.
         rig.grants = [PermitKind::Drain, PermitKind::Restart].into();
         let acts = rig.acts.len();
         rig.pass(10_000);
@@ -42,7 +43,7 @@ fn a_freeze_longer_than_the_lease_makes_the_begin_worthless() {
     while !rig.entered().contains(&Step::Swapping) {
         rig.pass(250);
     }
-    // The grant is in the log, and the host sleeps before it sees it.
+    // The permit is committed, but the host freezes before it sees it.
     let late = rig.asked.last().cloned().expect("it asked");
     assert_eq!(late.kind, PermitKind::Restart);
     rig.now.ms += PERMIT_LEASE.0 + 1;
@@ -68,7 +69,11 @@ fn a_freeze_between_the_grant_and_the_rename_is_noticed_at_the_rename() {
         .iter()
         .filter(|permit| permit.kind == PermitKind::Restart)
         .count();
-    assert_eq!((swaps, seconds), (2, 2), "asked for again, then used");
+    assert_eq!(
+        (swaps, seconds),
+        (2, 2),
+        "the permit should be requested again and then used"
+    );
 }
 
 #[test]
@@ -181,7 +186,7 @@ fn a_marked_rollback_of_a_node_that_healed_does_nothing() {
     rig.pass(1_000);
     rig.sick.insert(new().digest);
     rig.pass(1_000);
-    // Healed before it was drained.
+    // The node recovers before it is drained.
     let mut early = Rig::new();
     (early.running, early.installed) = (Some(new().digest), new().digest);
     early.crash();
@@ -189,7 +194,7 @@ fn a_marked_rollback_of_a_node_that_healed_does_nothing() {
     early.intend(rollback(true));
     assert_eq!(early.finish(), Answer::Recovered);
     assert!(!early.acted() && early.acts.is_empty());
-    // Healed while it waited for its restart permit.
+    // The node recovers while it waits for its restart permit.
     rig.grants.remove(&PermitKind::Restart);
     rig.intend(rollback(true));
     while !rig.entered().contains(&Step::Swapping) {
@@ -213,12 +218,15 @@ fn a_marked_node_that_heals_between_rename_and_stop_keeps_its_binary() {
     rig.intend(rollback(true));
     assert_eq!(rig.finish(), Answer::Recovered);
     assert_eq!((rig.starts, rig.running), (0, Some(new().digest)));
-    assert!(rig.acts.contains(&"start"), "it is wanted up");
+    assert!(
+        rig.acts.contains(&"start"),
+        "the supervisor should be told to keep the database running"
+    );
     rig.assert_clean();
 }
 
-/// Found by seed 301112: it answered what it had found before, with a sick database in the same report, and its rollback
-/// was taken for one that failed.
+/// Reporting `Recovered` together with an unhealthy database would be treated as a failed rollback
+/// (simulation seed 301112).
 #[test]
 fn a_node_that_falls_ill_while_it_is_put_back_is_given_back() {
     let mut rig = Rig::new();
@@ -280,7 +288,7 @@ fn an_act_that_only_waits_is_cancelled_once_when_its_generation_is_over() {
     assert_eq!(rig.cancelled.len(), 1);
     rig.release();
     assert_eq!(rig.finish(), Answer::Staged);
-    // What changes the database is waited for.
+    // An effect that changes the database is not cancelled.
     let mut rig = Rig::new();
     rig.hold("flush");
     rig.intend(update());

@@ -1,4 +1,5 @@
-//! How a restarted database proves itself: what fails it, when exactly, and what is enough.
+//! Tests the `Verifying`, `Rejoining` and `Soaking` steps: what passes, what fails, and exactly
+//! when.
 
 use std::collections::BTreeMap;
 
@@ -50,7 +51,8 @@ fn another_version_at_the_last_moment_is_a_wrong_version_and_no_want_of_health()
     );
 }
 
-/// Its database reads its data for longer than anybody thought, and a person sees that in time.
+/// The database loads its data more slowly than expected, and an operator extends the timeout in
+/// time.
 #[test]
 fn a_node_in_hand_gets_the_time_that_a_person_gives_it() {
     for (longer, is_enough) in [(false, false), (true, true)] {
@@ -147,7 +149,10 @@ fn where_no_peer_ever_lists_a_node_its_own_health_is_the_evidence_soon() {
     rig.pass(9_000);
     assert!(!rig.ready, "a peer may list it yet");
     rig.pass(2_000);
-    assert!(rig.ready, "clients do not wait for what never comes");
+    assert!(
+        rig.ready,
+        "the node should stop waiting for peers that never list it"
+    );
     let rejoin = Rejoin::Own;
     assert_eq!(rig.finish(), Answer::Updated { rejoin });
 }
@@ -162,7 +167,10 @@ fn a_node_that_went_back_does_not_soak() {
         rig.pass(250);
     }
     let work = rig.host.ledger.work.as_ref().expect("its work");
-    assert!(work.is_answered(), "it has gone on at once");
+    assert!(
+        work.is_answered(),
+        "a rollback should finish without soaking"
+    );
     let rejoin = Rejoin::Own;
     assert_eq!(rig.finish(), Answer::RolledBack { rejoin });
 }
@@ -171,7 +179,7 @@ fn a_node_that_went_back_does_not_soak() {
 fn a_host_that_slept_looks_again_before_it_says_that_its_node_soaked() {
     for (age_ms, ends) in [(HEALTH_AGE_MAX.0, true), (HEALTH_AGE_MAX.0 + 1, false)] {
         let mut rig = soaking();
-        let probe = rig.host.memory.probe.as_ref().expect("it looked");
+        let probe = rig.host.memory.probe.as_ref().expect("a probe");
         rig.now.ms = probe.at_ms + age_ms;
         let actions = advance(&mut rig.host, Input::Tick, rig.now);
         let checks = |action: &Action| {
@@ -199,14 +207,14 @@ fn sickness_longer_than_its_grace_and_no_shorter_one_fails_a_node() {
         rig.sick.insert(new().digest);
         rig.pass(250);
         let since_ms = rig.host.memory.unhealthy_since_ms;
-        rig.now.ms = since_ms.expect("it is sick") + sick_ms;
+        rig.now.ms = since_ms.expect("the database is unhealthy") + sick_ms;
         rig.tell(Input::HealthProbe(rig.probe()));
         let step = rig.host.ledger.step();
         assert_eq!(step.is_none(), fails, "{sick_ms}");
     }
 }
 
-/// Its slot is held until then all the same.
+/// The node still keeps its slot until a peer sees it.
 #[test]
 fn who_serves_without_peers_is_back_with_its_clients_before_they_see_it() {
     let mut rig = Rig::new();

@@ -1,10 +1,12 @@
-//! A ledger that was put back from an older copy: what it calls begun was answered long ago.
+//! Tests a ledger that was restored from an old copy, and so shows finished work as still in
+//! progress.
 
 use super::rig::{Rig, new, update};
 use crate::agent::machine::{Host, Input, Ledger};
 use crate::fleet::observation::Answer;
 
-/// The ledger as it lay at the rename, and a host that has finished since.
+/// Returns a copy of the ledger taken during the swap, and the host after it has finished the
+/// update.
 fn copied_in_mid_swap() -> (Ledger, Rig) {
     let mut rig = Rig::new();
     rig.hold("swap");
@@ -22,7 +24,7 @@ fn copied_in_mid_swap() -> (Ledger, Rig) {
 #[test]
 fn a_serving_database_is_not_stopped_before_the_log_was_heard() {
     let (copy, mut rig) = copied_in_mid_swap();
-    // The member's own store is as old as the ledger, and nobody speaks to it.
+    // The member's Raft store is as old as the ledger, and the host has no quorum.
     let current = rig.applied.clone();
     rig.applied.answered = None;
     rig.applied.sequence = copy.sequence;

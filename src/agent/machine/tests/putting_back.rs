@@ -1,4 +1,5 @@
-//! Putting back what does not obey: so many tries, then the answer all the same, and the rest later.
+//! Tests failures during a revert, which returns a node to rotation unchanged. A failing effect is
+//! retried a few times, the answer is reported anyway, and cleanup finishes later.
 
 use super::rig::{Rig, new, rollback, update};
 use crate::agent::machine::{Failure, FailureKind, Input};
@@ -13,7 +14,8 @@ fn count(rig: &Rig, name: &str) -> usize {
     rig.acts.iter().filter(|act| **act == name).count()
 }
 
-/// A marked node that healed when its rollback had been renamed over the install path already; what then fails.
+/// Runs a rollback of an unhealthy node that recovers just after the swap, and injects `failures`
+/// into the resulting revert.
 fn healed_after_the_rename(failures: Vec<(&'static str, Failure)>) -> Rig {
     let mut rig = Rig::new();
     (rig.running, rig.installed) = (Some(new().digest), new().digest);

@@ -1,4 +1,4 @@
-//! Reports on their way: one at a time, said again, moved on or dropped, and none for what flaps.
+//! Tests the report outbox: ordering, resending, dropping and debouncing.
 
 use super::rig::{Rig, new, old, stage, update};
 use crate::agent::machine::Input;
@@ -9,7 +9,7 @@ fn outbox(rig: &Rig) -> &[Observation] {
     &rig.host.ledger.outbox
 }
 
-/// The database is sick for so long, then well again for a while.
+/// Makes the database unhealthy for `ms`, then healthy for three seconds.
 fn flap(rig: &mut Rig, ms: u64) {
     rig.sick.insert(old().digest);
     rig.pass(ms);
@@ -43,7 +43,11 @@ fn health_that_flaps_is_not_reported_and_a_change_that_lasts_is() {
     flap(&mut rig, 750);
     assert_eq!(rig.reports.len(), told);
     flap(&mut rig, 1_000);
-    assert_eq!(rig.reports.len(), told + 2, "sick, then well");
+    assert_eq!(
+        rig.reports.len(),
+        told + 2,
+        "one report for unhealthy and one for healthy"
+    );
 }
 
 #[test]

@@ -1,5 +1,5 @@
-//! What counts across the restart, and whether there is one: the file that lies there already, the file that other
-//! hands moved, the looks at the old process.
+//! Tests the swap and restart: binaries that are already installed or changed externally, probes of
+//! the old process, and restart plans.
 
 use super::rig::{Rig, new, old, rollback, update};
 use crate::agent::machine::{Failure, FailureKind, With};
@@ -18,7 +18,7 @@ fn health_of_the_old_process_counts_for_nothing_after_the_restart() {
     while !rig.acts.contains(&"stop") {
         rig.pass(250);
     }
-    // It stops slowly, and serves until the end.
+    // The old process stops slowly and stays healthy until it exits.
     rig.pass(3_000);
     assert!(rig.host.memory.good_probes > Rig::deadlines().health_successes);
     rig.release();
@@ -74,7 +74,7 @@ fn a_stop_that_the_daemon_did_not_live_to_see_done_is_not_done_again_to_the_new_
         while !rig.acts.contains(&"stop") {
             rig.pass(250);
         }
-        // The old process ended, a supervisor started another, and this daemon was away.
+        // While the daemon was down, the old process exited and the supervisor started another.
         (rig.running, rig.pid) = (Some(runs.digest), 2);
         rig.crash();
         assert!(matches!(rig.finish(), Answer::Updated { .. }));
@@ -84,6 +84,7 @@ fn a_stop_that_the_daemon_did_not_live_to_see_done_is_not_done_again_to_the_new_
     }
 }
 
+/// The goal of a restart plan, whose target is the running binary.
 fn anew() -> Goal {
     Goal::Update {
         target: old(),

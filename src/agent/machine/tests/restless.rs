@@ -1,4 +1,4 @@
-//! A database that nobody stops and that ends again and again.
+//! Tests the detection of a database that crashes repeatedly.
 
 use super::rig::{Rig, new, rollback, update};
 use crate::base::failure::Class;
@@ -18,7 +18,7 @@ fn is_healthy(rig: &Rig) -> bool {
 fn two_crashes_in_a_minute_make_it_unhealthy_until_it_stays_up() {
     let mut rig = Rig::new();
     crashes(&mut rig);
-    assert!(is_healthy(&rig), "one crash is an accident");
+    assert!(is_healthy(&rig), "one crash is not a crash loop");
     crashes(&mut rig);
     assert!(
         !is_healthy(&rig) && rig.ready,
@@ -30,7 +30,7 @@ fn two_crashes_in_a_minute_make_it_unhealthy_until_it_stays_up() {
     assert!(is_healthy(&rig));
     rig.pass(60_000);
     crashes(&mut rig);
-    assert!(is_healthy(&rig), "those before are long ago");
+    assert!(is_healthy(&rig), "old crashes should not count");
 }
 
 #[test]
@@ -52,7 +52,8 @@ fn a_new_binary_that_crashes_three_times_is_given_up_at_once() {
     assert!(rig.now.ms - began_ms < 5_000, "long before its deadline");
 }
 
-/// It ended so soon that no look found it: the roll waited two minutes, with the node out of the balancer.
+/// The process exits too quickly for any probe to see it. Without the manager's count, the node
+/// would stay drained until the verify timeout.
 #[test]
 fn what_ends_at_its_start_is_given_up_by_its_managers_count() {
     let mut rig = Rig::new();
@@ -63,7 +64,7 @@ fn what_ends_at_its_start_is_given_up_by_its_managers_count() {
     }
     let began_ms = rig.now.ms;
     rig.running = None;
-    // The old one may have crashed as well, long ago.
+    // The count includes earlier crashes of the old binary.
     for restarts in 7..12 {
         rig.managed.restarts = restarts;
         rig.pass(500);
@@ -76,8 +77,7 @@ fn what_ends_at_its_start_is_given_up_by_its_managers_count() {
     assert!(rig.now.ms - began_ms < 5_000, "long before its deadline");
 }
 
-/// Found by the simulation: where the old binary had to be healthy soon, the way back from a release that crashed
-/// failed.
+/// Otherwise a rollback with a short verify timeout would fail after a release that crash-loops.
 #[test]
 fn what_a_bad_release_did_is_not_held_against_the_one_before() {
     let mut rig = Rig::new();
@@ -95,7 +95,6 @@ fn what_a_bad_release_did_is_not_held_against_the_one_before() {
     assert!(rig.now.ms - began_ms < 30_000);
 }
 
-/// What its plan did itself is no crash.
 #[test]
 fn planned_restarts_do_not_count() {
     let mut rig = Rig::new();

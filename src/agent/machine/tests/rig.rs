@@ -1,5 +1,7 @@
-//! A model of everything around one machine: runs its actions at once, keeps what must survive a crash, and
-//! checks on every turn what the driver relies on.
+//! The test harness: one host state machine with a model of its database, disk and Raft log.
+//!
+//! The harness performs actions synchronously and can inject failures, crashes and freezes. On
+//! every call of `advance`, it checks the guarantees that the real driver relies on.
 
 mod effects;
 
@@ -62,70 +64,81 @@ pub fn rollback(marked: bool) -> Goal {
     }
 }
 
-/// When a daemon dies at an act.
+/// Whether the daemon crashes just before or just after an effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Dies {
     Before,
     After,
 }
 
+/// One host under test. Tests set the public fields to inject faults and read them to check
+/// results.
 pub struct Rig {
     pub host: Host,
+    /// The ledger as last persisted. Only this survives a crash.
     disk: Ledger,
     pub now: Now,
     pub applied: Applied,
+    /// Whether the host can reach a quorum.
     pub contact: bool,
-    /// The leader's gates are open for these begins.
+    /// The kinds of permit that the leader grants. It rejects the others.
     pub grants: BTreeSet<PermitKind>,
-    /// No leader answers these begins.
+    /// Requests for this kind of permit get no response.
     pub unanswered: Option<PermitKind>,
     pub running: Option<Digest>,
     pub serves_alone: bool,
     pub managed: Managed,
     pub installed: Digest,
+    /// The file beside the install path.
     pub beside: Option<Digest>,
-    /// The daemon that lives now has read it.
+    /// The current daemon process has verified the prepared file.
     verified: bool,
     pub pid: u32,
+    /// Binaries that are unhealthy when they run.
     pub sick: BTreeSet<Digest>,
     pub ready: bool,
     pub drained: bool,
     pub peers: BTreeMap<String, Option<u64>>,
-    /// Peers do not see this node any more.
+    /// Peers no longer see this node.
     pub unseen: bool,
-    /// The next failures of an act, by name.
+    /// Failures to inject, by effect name. Each is used once.
     pub failures: Vec<(&'static str, Failure)>,
+    /// Crashes the daemon once, at the named effect.
     pub dies: Option<(&'static str, Dies)>,
-    /// Every binary becomes healthy when this act is done.
+    /// Every binary becomes healthy when this effect runs.
     pub heals_at: Option<&'static str>,
-    /// The supervisor starts what is installed just before this act, once.
+    /// The supervisor starts the installed binary just before this effect, once.
     pub revives_before: Option<&'static str>,
-    /// An act that does not end, by name; then the one that has not ended.
+    /// The name of the next effect to block. `held` is the effect that is blocked.
     held_name: Option<&'static str>,
     held: Option<(u64, Effect)>,
-    /// The database is kept by our own supervisor.
+    /// The built-in supervisor manages the database.
     pub kept: bool,
+    /// Freezes the host for this many milliseconds before the named effect, once.
     pub freeze_ms_before: Option<(&'static str, u64)>,
+    /// The names of the effects that ran, in order.
     pub acts: Vec<&'static str>,
     pub reports: Vec<Report>,
     pub starts: u32,
     pub backed_up: Option<Digest>,
-    /// Whose data were copied before a start, while the manager left the database down.
+    /// The binaries whose data was copied between a stop and a start.
     pub data_of: Vec<Digest>,
     stays_down: bool,
-    /// The intents are of a restart.
+    /// New intents belong to a restart plan.
     pub restart: bool,
-    /// As the newest start asked.
+    /// The launch configuration of the latest start.
     pub with: Option<With>,
+    /// Binaries that were saved outside any work.
     pub copied: Vec<Digest>,
     pub asked: Vec<Permit>,
-    /// Every report that was proposed, by its number, and when.
+    /// The sequence number and time of every proposed report.
     pub proposed: Vec<(u64, u64)>,
-    /// Acts that were told to end.
+    /// The IDs of the effects that the machine cancelled.
     pub cancelled: Vec<u64>,
 }
 
 impl Rig {
+    /// Creates a host whose database is healthy on the old binary.
     pub fn new() -> Self {
         let ledger = Ledger::new("node-1".parse().expect("a good name"));
         let mut rig = Self {
@@ -201,13 +214,13 @@ impl Rig {
         }
     }
 
-    /// A new generation is applied on this member.
+    /// Commits a new generation and delivers it to the machine.
     pub fn intend(&mut self, goal: Goal) {
         self.give(goal);
         self.tell(Input::Applied(self.applied.clone()));
     }
 
-    /// A new generation is in the log, and this member has not applied it yet.
+    /// Commits a new generation without delivering it yet.
     pub fn give(&mut self, goal: Goal) {
         self.applied.generation = self.applied.generation.next();
         self.applied.answered = None;
@@ -255,7 +268,7 @@ impl Rig {
         }
     }
 
-    /// Time passes, with everything a driver says while it does.
+    /// Advances time in steps of 250 ms, and sends the driver's periodic inputs at each step.
     pub fn pass(&mut self, ms: u64) {
         for _ in 0..ms.div_ceil(250) {
             self.now.ms += 250;
@@ -272,7 +285,7 @@ impl Rig {
         }
     }
 
-    /// Until the newest generation is answered.
+    /// Runs until the log has the answer to the newest generation, and returns it.
     pub fn finish(&mut self) -> Answer {
         for _ in 0..2_000 {
             if let Some(answered) = &self.applied.answered {
@@ -290,7 +303,7 @@ impl Rig {
             .is_some_and(|answered| answered.acted)
     }
 
-    /// The daemon is killed and started again; only its disk is left.
+    /// Kills and restarts the daemon. Only the persisted ledger survives.
     pub fn crash(&mut self) {
         let text = serde_json::to_string(&self.disk).expect("a ledger is written");
         self.host = Host::new(serde_json::from_str(&text).expect("a ledger is read"));
@@ -298,13 +311,15 @@ impl Rig {
         self.tell(Input::Restarted);
     }
 
+    /// Passes one input to `advance` and performs the resulting actions.
     pub fn tell(&mut self, input: Input) {
         let before = self.host.ledger.clone();
         let actions = advance(&mut self.host, input, self.now);
         let mut changed = self.host.ledger.clone();
         let arrived = before.outbox.ends_with(&changed.outbox);
         changed.outbox.clone_from(&before.outbox);
-        // A change is written first and once, unless it is only that reports are done with.
+        // `Persist` must appear once and first, unless the only change is that reports were
+        // acknowledged.
         let persists = actions
             .iter()
             .rposition(|action| *action == Action::Persist);
@@ -340,7 +355,7 @@ impl Rig {
             let lacks_data = self.host.ledger.missing_data.is_some();
             assert!(
                 self.ready || *acted || lacks_data,
-                "every way out makes it ready first"
+                "the node must be ready before an uncommitted result is reported"
             );
             self.applied.open.clear();
             self.applied.answered = Some(Answered {
@@ -365,9 +380,10 @@ impl Rig {
         }
     }
 
-    /// False when the daemon died of it.
+    /// Runs an effect, with any injected fault. Returns false if the daemon crashed.
     fn execute(&mut self, id: u64, act: Effect) -> bool {
-        // The copy of what runs well disturbs nothing, and belongs to no work.
+        // Saving the running binary is background cleanup, so it is recorded separately and never
+        // fails.
         if let Effect::BackUp { digest, .. } = act
             && let Some(flight) = &self.host.ledger.flight
             && flight.owner == Owner::Tidying
@@ -413,7 +429,7 @@ impl Rig {
         true
     }
 
-    /// The next act like this one does not end until it is released.
+    /// Blocks the next effect with this name until `release` is called.
     pub fn hold(&mut self, name: &'static str) {
         self.held_name = Some(name);
     }
@@ -441,10 +457,13 @@ impl Rig {
         notices.collect()
     }
 
-    /// Nothing is left of the work: undrained, ready, nothing beside the install path.
+    /// Asserts that the node is in rotation, runs the installed binary and has no prepared file.
     pub fn assert_clean(&self) {
         assert_eq!(self.beside, None);
-        assert!(self.ready && !self.drained, "it takes traffic");
+        assert!(
+            self.ready && !self.drained,
+            "the node should be in rotation"
+        );
         assert_eq!(self.running, Some(self.installed));
     }
 }

@@ -1,4 +1,4 @@
-//! Rolls that go well, and each step that fails.
+//! Tests successful updates and rollbacks, and a failure in each step.
 
 use super::rig::{Rig, binary, new, old, rollback, stage, update};
 use crate::agent::machine::{Failure, FailureKind, Input, Managed};
@@ -18,7 +18,10 @@ fn an_update_goes_through_every_step_once() {
     while !rig.entered().contains(&Step::Soaking) {
         rig.pass(250);
     }
-    assert!(rig.ready && !rig.host.ledger.drained, "it soaks in traffic");
+    assert!(
+        rig.ready && !rig.host.ledger.drained,
+        "the node should soak in rotation"
+    );
     let soaks = rig.acts.len();
     let peers = Rejoin::Peers;
     assert_eq!(rig.finish(), Answer::Updated { rejoin: peers });
@@ -48,7 +51,8 @@ fn an_update_goes_through_every_step_once() {
     rig.assert_clean();
 }
 
-/// What runs may be what brought the node down; where it goes back to was fixed before the plan touched it.
+/// The running binary may be the cause of an outage. The rollback target was chosen before the plan
+/// changed the node.
 #[test]
 fn the_rollback_target_is_kept_and_not_what_runs_by_then() {
     let mut rig = Rig::new();
@@ -59,7 +63,8 @@ fn the_rollback_target_is_kept_and_not_what_runs_by_then() {
     assert_eq!(rig.backed_up, Some(old().digest));
 }
 
-/// `apt_then_reboot`: whatever becomes of the installed file, the database can be started again.
+/// The saved copy lets the database start again even if a package upgrade replaces the installed
+/// file.
 #[test]
 fn what_runs_well_is_kept_from_the_first_start_on() {
     let mut rig = Rig::new();
@@ -77,18 +82,22 @@ fn what_runs_well_is_kept_from_the_first_start_on() {
 fn a_wait_that_ends_by_time_says_when() {
     let mut rig = Rig::new();
     let deadlines = Rig::deadlines();
-    assert_eq!(rig.host.due_ms(rig.now.ms), None, "nothing is in hand");
+    assert_eq!(
+        rig.host.due_ms(rig.now.ms),
+        None,
+        "an idle host has no timer"
+    );
     rig.intend(update());
     let mut waits = Vec::new();
     while rig.applied.answered.is_none() {
         let (step, now_ms) = (rig.host.ledger.step(), rig.now.ms);
         if let Some(due_ms) = rig.host.due_ms(now_ms) {
-            assert!(due_ms > now_ms, "a time that has passed wakes nobody");
+            assert!(due_ms > now_ms, "a timer must be in the future");
             let wait = (step, due_ms - now_ms);
             if waits.last().is_none_or(|(last, _)| *last != step) {
                 waits.push(wait);
             }
-            // Told the time at that moment, and not before, it goes on.
+            // The work continues exactly at the due time, and not before.
             rig.now.ms = due_ms - 1;
             rig.tell(Input::Tick);
             assert_eq!(rig.host.due_ms(due_ms - 1), Some(due_ms), "{step:?}");
@@ -181,7 +190,11 @@ fn drift_is_refused_at_staging() {
         failed(Step::Staging, Class::StagingFailed)(&answer),
         "{answer:?}"
     );
-    assert_eq!(rig.notices().len(), 1, "and it was somebody else's doing");
+    assert_eq!(
+        rig.notices().len(),
+        1,
+        "the drift should be reported as an external change"
+    );
     assert_eq!(rig.acts, Vec::<&str>::new());
 }
 
@@ -264,7 +277,7 @@ fn a_sick_binary_fails_the_health_gate_and_goes_back() {
         failed(Step::Verifying, Class::HealthGateFailed)(&answer),
         "{answer:?}"
     );
-    assert!(!rig.ready, "a sick node takes no traffic");
+    assert!(!rig.ready, "an unhealthy node must stay out of rotation");
     rig.intend(rollback(true));
     assert!(matches!(rig.finish(), Answer::RolledBack { .. }));
     assert_eq!((rig.starts, rig.running), (2, Some(old().digest)));
@@ -376,7 +389,8 @@ fn an_answer_is_said_again_when_the_database_changes_after_it() {
     );
 }
 
-/// Each was found out once the node had left the balancer, or started what somebody had stopped for a reason.
+/// Otherwise the plan would find the problem only after the drain, or start a database that an
+/// operator stopped.
 #[test]
 fn what_its_manager_speaks_against_is_refused_before_the_node_is_touched() {
     let held = Managed {
@@ -404,7 +418,7 @@ fn what_its_manager_speaks_against_is_refused_before_the_node_is_touched() {
     }
 }
 
-/// Found by a hundred rolls: what an earlier plan had staged was pruned while its node waited for its turn.
+/// A binary that an earlier plan staged must not be pruned while its node waits to be updated.
 #[test]
 fn what_was_staged_stays_until_its_turn() {
     let mut rig = Rig::new();
@@ -430,7 +444,7 @@ fn what_served_is_good_and_what_is_on_trial_may_be_started_but_is_not_good_yet()
     assert!(matches!(rig.finish(), Answer::Updated { .. }));
     rig.pass(1_000);
     assert_eq!(good(&rig), Some(new()));
-    // It failed, and serves all the same a moment later.
+    // The new binary fails verification and becomes healthy a moment later.
     let mut rig = Rig::new();
     rig.sick.insert(new().digest);
     rig.intend(update());
@@ -438,7 +452,7 @@ fn what_served_is_good_and_what_is_on_trial_may_be_started_but_is_not_good_yet()
     rig.sick.clear();
     rig.pass(5_000);
     assert_eq!(good(&rig), Some(old()));
-    // It failed before it did anything, and other hands brought the new one.
+    // The update fails before the swap, and the new binary is then installed externally.
     let mut rig = Rig::new();
     rig.failures = vec![("drain", Failure::new(FailureKind::Lasting, "no"))];
     rig.intend(update());

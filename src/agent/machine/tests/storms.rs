@@ -1,5 +1,6 @@
-//! Many things at once, from a seed: crashes, reboots, lost contact, shut gates, sick binaries, failing acts,
-//! generations one after the other. Then it calms down, and the node must come back clean.
+//! A randomized test that combines crashes, reboots, isolation, rejected permits, unhealthy
+//! binaries, failing effects and new generations. When the faults stop, the node must return to
+//! rotation.
 
 use super::rig::{Dies, Rig, new, old, rollback, stage, update};
 use crate::agent::machine::{Failure, FailureKind};
@@ -28,7 +29,7 @@ const KINDS: [FailureKind; 4] = [
     FailureKind::DiskFull,
 ];
 
-/// Draws from a seed by hashing, so that a run is fixed by its number.
+/// A hash-based random number generator, so that the seed determines the whole run.
 struct Draw {
     seed: u64,
     count: u64,
@@ -90,7 +91,7 @@ fn disturb(rig: &mut Rig, draw: &mut Draw) {
     }
 }
 
-/// What a leader does in the end: the node goes back, however often that takes.
+/// Clears all faults and repeats a rollback, as a leader would, until it succeeds.
 fn calm(rig: &mut Rig, seed: u64) {
     rig.contact = true;
     rig.unseen = false;
@@ -112,7 +113,7 @@ fn calm(rig: &mut Rig, seed: u64) {
             return;
         }
     }
-    panic!("seed {seed} did not calm down: {:?}", rig.host);
+    panic!("seed {seed} did not recover: {:?}", rig.host);
 }
 
 #[test]
@@ -136,6 +137,6 @@ fn after_every_storm_the_node_comes_back_clean() {
     }
     assert!(
         updated > 10 && boundaries > 50,
-        "the storms leave room for work: {updated} updated, {boundaries} swaps"
+        "the faults should let some updates progress: {updated} updated, {boundaries} swaps"
     );
 }

@@ -1,4 +1,4 @@
-//! Waits that end by time: at their very millisecond, with the reason that was given.
+//! Tests timeouts and retry delays: exactly when each wait ends, and the reason that it reports.
 
 use super::rig::{Rig, new, rollback, stage, update};
 use crate::agent::machine::{Failure, FailureKind, Input, advance};
@@ -19,7 +19,7 @@ fn a_try_that_waits_is_made_when_its_time_comes_and_not_before() {
     rig.tell(Input::Tick);
     assert_eq!(rig.acts.len(), 1);
     rig.now.ms = retry_at_ms;
-    assert_eq!(rig.host.due_ms(rig.now.ms), None, "its time has come");
+    assert_eq!(rig.host.due_ms(rig.now.ms), None, "the retry is due");
     rig.tell(Input::Tick);
     assert_eq!(rig.acts.len(), 2);
 }
@@ -51,7 +51,7 @@ fn a_begin_that_runs_out_says_what_that_begin_was_refused_for() {
         rig.grants.insert(refused);
         rig.unanswered = Some(unheard);
         let Answer::Returned { reason } = rig.finish() else {
-            panic!("it was not given back");
+            panic!("expected a `Returned` answer");
         };
         reason
     };

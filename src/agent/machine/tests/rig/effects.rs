@@ -1,4 +1,4 @@
-//! What each effect does to the model host.
+//! Applies each effect to the harness's model host, and asserts the effect's preconditions.
 
 use super::Rig;
 use crate::agent::machine::{
@@ -27,9 +27,16 @@ impl Rig {
                     return Err(Failure::new(FailureKind::Lapsed, "too late"));
                 }
                 if self.installed != digest {
-                    assert_eq!(self.beside, Some(digest), "what is renamed was prepared");
+                    assert_eq!(
+                        self.beside,
+                        Some(digest),
+                        "the binary must be prepared before the swap"
+                    );
                     let leased = not_after_ms.is_some();
-                    assert!(self.verified || !leased, "it is read while the lease runs");
+                    assert!(
+                        self.verified || !leased,
+                        "the binary must be verified before the permit's lease starts"
+                    );
                 }
                 self.installed = digest;
                 self.beside = None;
@@ -50,7 +57,11 @@ impl Rig {
                     self.starts += 1;
                     self.running = Some(self.installed);
                 }
-                assert_eq!(self.running, Some(digest), "it starts what it says");
+                assert_eq!(
+                    self.running,
+                    Some(digest),
+                    "the started binary must match the requested digest"
+                );
                 let process = self.probe().process.expect("it runs");
                 return Ok(Gave::Started { process, digest });
             }
