@@ -1,5 +1,8 @@
-//! The face towards the application: what an entry is, and what applying it gives back.
-//! No storage, no network and no openraft type appears here.
+//! The interface between Raft and the replicated application: the entries that it receives and the
+//! results that it returns. It exposes no storage, network or openraft types.
+//!
+//! An application stores rows in two columns: its state, and an append-only audit log called the
+//! journal.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -9,63 +12,67 @@ use serde::{Deserialize, Serialize};
 
 /// A deterministic state machine held in memory.
 ///
-/// The store calls it from one task at a time, in log order, and gives every entry exactly once between
-/// a `restore` and the next. Applying must read no clock, disk, socket or random source, and must not
-/// panic: a panic stops this member at the same index for ever.
+/// The store calls it from one task at a time, in log order, and passes each entry exactly once
+/// between two calls to `restore`. Applying an entry must not read a clock, disk, socket or random
+/// source. It must not panic either, because the member would fail at the same index after every
+/// restart.
 pub trait Application: Send + Sync + 'static {
     /// Applies one committed entry. `payload` is empty unless `entry.kind` is `Normal`.
     ///
-    /// The reply is handed to the proposer only after the rows were written.
+    /// The proposer receives the reply only after the returned rows are written.
     fn apply(&mut self, entry: &EntryContext, payload: &[u8]) -> Applied;
 
-    /// Rows that `apply` held back because the next entry may change them again. They are written in one batch with
-    /// `last_applied`: after each run of entries, or, in a burst, after several runs.
+    /// Returns the rows that `apply` deferred because the next entry might change them again. The
+    /// store writes them atomically with `last_applied`, after each batch of entries or, during a
+    /// burst, after several batches.
     fn take_rows(&mut self) -> Vec<Row> {
         Vec::new()
     }
 
-    /// A run of entries is applied, and its rows are written.
+    /// Called after a batch of entries has been applied and its rows have been written.
     fn caught_up(&mut self) {}
 
-    /// Replaces the whole state by the rows of the `Application` column, in key order.
+    /// Replaces the whole state with the rows of the `Application` column, given in key order.
     ///
-    /// Called once when the store opens (with no rows on a new store) and before each image is installed. Rows that
-    /// are refused leave the state as it was.
+    /// Called once when the store opens (with no rows for a new store) and before each Raft
+    /// snapshot is installed. On error, the state must be left unchanged.
     fn restore(&mut self, rows: &mut dyn Iterator<Item = StoredRow>) -> Result<(), RestoreError>;
 }
 
-/// A key and its value as they lie in the `Application` column.
+/// A key and value read from the `Application` column.
 pub type StoredRow = Result<(Vec<u8>, Vec<u8>), RestoreError>;
 
-/// Where an entry stands in the log and what kind it is.
+/// The log position and kind of the entry being applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EntryContext {
     /// Position in the log; every index is applied once, in order, without gaps.
     pub index: u64,
     /// The term in which the entry was proposed.
     pub term: u64,
-    /// The member that led that term, and so proposed the entry.
+    /// The leader of that term, which proposed the entry.
     pub leader: u64,
     pub kind: EntryKind,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum EntryKind {
-    /// A payload that somebody proposed; `opening` repeats the flag of [`Payload`].
+    /// An application payload. `opening` is copied from `Payload::opening`.
     Normal { opening: bool },
-    /// The empty entry that a new leader appends before anything else of its term.
+    /// The blank entry that a new leader appends at the start of its term.
     FirstOfTerm,
-    /// A new configuration of the group.
+    /// A membership change.
     Membership(Membership),
 }
 
-/// What is proposed.
+/// The application data in a log entry.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Payload {
-    /// Set on the entry with which a leader opens its term, so that the store can leave such entries
-    /// out of "the newest entry that is not a term's first" without decoding the payload.
+    /// Marks the first application entry that a new leader proposes in its term. The store tracks
+    /// the append time of these entries separately to measure outages, and the flag lets it do so
+    /// without decoding the payload.
     pub opening: bool,
-    /// Shared by the log's tail, each follower's request and whoever applies it.
+    /// Reference-counted, because the log cache, each replication request and the state machine
+    /// share it.
     #[serde(with = "crate::encoding::bytes")]
     pub bytes: Bytes,
 }
@@ -106,16 +113,18 @@ impl fmt::Display for Payload {
 /// The outcome of applying one entry.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Applied {
-    /// What the proposer gets back.
+    /// The response returned to the proposer.
     pub reply: Vec<u8>,
-    /// Written before the reply is given. In a burst, journal rows may get ahead of the stored `last_applied`.
+    /// Rows to write before replying. During a burst, journal rows may be stored ahead of
+    /// `last_applied`.
     pub rows: Vec<Row>,
-    /// The journal's rows before this key go; those in `rows` come after.
+    /// Prunes the journal: deletes its rows before this key, before `rows` are written.
     pub journal_from: Option<Vec<u8>>,
     /// Deletes the journal's rows from this key on, before `rows` are written.
     pub journal_truncate: Option<Vec<u8>>,
 }
 
+/// A write to one key of a column.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Row {
     pub column: Column,
@@ -126,20 +135,21 @@ pub struct Row {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Column {
-    /// The state: what [`Application::restore`] reads back.
+    /// The state, which `Application::restore` reads back.
     Application,
     /// The journal: read by key range through the store, never loaded as a whole.
     Journal,
 }
 
-/// A member's entry in the configuration. Its id is the map key and is never used twice.
+/// A member's entry in the membership. Member IDs are the keys of `Membership::nodes` and are never
+/// reused.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Node {
     pub name: String,
     /// `host:port` of the member listener.
     pub peer_addr: String,
-    /// SHA-256 of its public key. Whoever got hold of the CA's key can make a certificate with this member's name, but
-    /// not with its key.
+    /// The SHA-256 of the member's public key. Pinning the key stops an attacker who holds the CA
+    /// key from impersonating this member with a newly issued certificate.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<[u8; 32]>,
 }
@@ -150,17 +160,17 @@ impl fmt::Display for Node {
     }
 }
 
-/// The configuration of the group.
+/// The Raft membership configuration.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Membership {
-    /// The set of voters; two sets while a change passes through its joint phase, the old one first.
+    /// The set of voters. During joint consensus there are two sets, the old one first.
     pub voters: Vec<BTreeSet<u64>>,
     /// Voters and learners.
     pub nodes: BTreeMap<u64, Node>,
 }
 
 impl Membership {
-    /// Every member with a vote, in the joint phase from both sets.
+    /// Returns all voters, from both sets during joint consensus.
     pub fn voter_ids(&self) -> BTreeSet<u64> {
         self.voters.iter().flatten().copied().collect()
     }
@@ -179,7 +189,7 @@ impl Membership {
     }
 }
 
-/// The stored rows could not be read or understood; the member must not run.
+/// The stored rows could not be read or decoded. The member must not run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RestoreError(pub String);
 

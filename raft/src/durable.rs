@@ -1,5 +1,8 @@
-//! Making files last through a power cut: bytes last once their file is synced, names once their directory is. This
-//! crate syncs files nowhere else, so that tests see what was forgotten.
+//! The crate's fsync helpers. A file's contents survive power loss once the file is synced, and its
+//! name once its directory is synced.
+//!
+//! All file syncs outside RocksDB go through this module, so that tests can record them and detect
+//! a missing one.
 
 use std::fs::File;
 use std::io;
@@ -15,7 +18,7 @@ pub(crate) fn sync_file(file: &File) -> io::Result<()> {
     Ok(())
 }
 
-/// Whatever was created, renamed or removed in it lasts from now on.
+/// Makes all earlier file creations, renames and removals in `dir` durable.
 pub(crate) fn sync_directory(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()?;
     #[cfg(test)]

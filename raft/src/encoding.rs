@@ -1,16 +1,17 @@
-//! How values are written: MessagePack with named fields, so that members of two versions read each
-//! other's entries. No layout of a particular record is decided here.
+//! Serialization for everything that the crate stores or sends. It uses MessagePack with named
+//! fields, so that members on different versions can read each other's records.
 
 use std::io;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// Values within values: a record here is a few deep. A decoder follows what is nested on its thread's stack, and a
-/// stack that overflows takes the whole process with it.
+/// The maximum nesting depth when decoding. Real records are a few levels deep. The decoder is
+/// recursive, so unbounded nesting could overflow the stack and abort the process.
 const NESTING_MAX: usize = 64;
 
-/// A buffer that grows from nothing is copied six times on its way there.
+/// Reserved up front, because an empty buffer would be reallocated six times before it holds a
+/// typical record.
 const USUAL_BYTES: usize = 1_000;
 
 /// Encodes with field names.
@@ -20,14 +21,14 @@ pub(crate) fn encode<T: Serialize>(value: &T) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// As [`encode`], in the place of what the buffer held.
+/// Like `encode`, but reuses `bytes` and overwrites its contents.
 pub(crate) fn encode_over<T: Serialize>(bytes: &mut Vec<u8>, value: &T) -> io::Result<()> {
     bytes.clear();
     bytes.reserve(USUAL_BYTES);
     rmp_serde::encode::write_named(bytes, value).map_err(io::Error::other)
 }
 
-/// Decodes what [`encode`] wrote; `what` names the record in the error.
+/// Decodes the output of `encode`. `what` names the record in the error message.
 pub(crate) fn decode<T: DeserializeOwned>(what: &str, bytes: &[u8]) -> io::Result<T> {
     let mut reader = rmp_serde::Deserializer::from_read_ref(bytes);
     reader.set_max_depth(NESTING_MAX);
@@ -39,7 +40,8 @@ pub(crate) fn decode<T: DeserializeOwned>(what: &str, bytes: &[u8]) -> io::Resul
     })
 }
 
-/// Byte strings as such instead of serde's default, an array of numbers of up to twice the size.
+/// Serializes bytes as a byte string. serde's default is an array of integers, which is up to twice
+/// as large.
 pub(crate) mod bytes {
     use std::fmt;
 

@@ -1,5 +1,5 @@
-//! Labelled places around durable steps, at which a test ends this process as a crash would. A build
-//! without the feature `testing` has none. Nothing is decided here but whether to die.
+//! Crash injection for tests. A fail point is a labeled location around a durable write, at which a
+//! test can have the process killed. Without the `testing` feature, fail points compile to nothing.
 
 #[cfg(not(feature = "testing"))]
 #[inline]
@@ -19,19 +19,24 @@ mod armed {
 
     use rustix::process::{Signal, getpid, kill_process};
 
-    /// Names a file that need not exist. While it does, it says at which label this process ends:
-    /// `label`, or `label n` for the n-th passage. A file can be written while the process runs.
+    /// The environment variable that holds the path of the trigger file. The file contains `label`,
+    /// or `label n` to crash on the n-th hit. It need not exist, and a test can create it while the
+    /// process runs.
     pub const VARIABLE: &str = "AEGIS_UPDATES_FAIL_POINT";
-    /// Has an image built each so many entries: by default none comes within a test's time.
+    /// The environment variable that sets the number of entries between Raft snapshots. The default
+    /// is too large for a test to reach.
     pub const IMAGE_EVERY: &str = "AEGIS_UPDATES_IMAGE_EVERY";
-    /// The parent of a database outlives daemons on purpose, and is not what is swept.
+    /// The subcommand of the database supervisor. Fail points are disabled there, because the
+    /// supervisor is meant to outlive the daemon and is not the process under test.
     const SUPERVISOR: &str = "run-database";
 
     static FILE: OnceLock<Option<PathBuf>> = OnceLock::new();
     static PASSED: AtomicU64 = AtomicU64::new(0);
 
-    /// Dies by SIGKILL when it is told to, and renames the file to `….reached` first: the test sees that
-    /// the label was met, and the next process lives.
+    /// Kills this process with SIGKILL if the trigger file names `label`.
+    ///
+    /// It first changes the file's extension to `.reached`. That shows the test that the label was
+    /// hit, and keeps the restarted process from crashing again.
     pub fn fail_point(label: &str) {
         #[cfg(test)]
         PASSING.with_borrow_mut(|passing| {
@@ -53,7 +58,7 @@ mod armed {
         if PASSED.fetch_add(1, Ordering::Relaxed) + 1 < nth {
             return;
         }
-        // Whether or not the name could be changed: what matters is the crash.
+        // Crash even if the rename fails.
         let _ = fs::rename(file, file.with_extension("reached"));
         let _ = kill_process(getpid(), Signal::KILL);
         loop {
@@ -73,7 +78,8 @@ mod armed {
         static PASSING: std::cell::RefCell<Option<Passing>> = const { std::cell::RefCell::new(None) };
     }
 
-    /// What `look` finds at each label that `work` comes past on this thread, in their order.
+    /// Runs `work` and calls `inspect` at every fail point that it hits on this thread. Returns the
+    /// results in order.
     #[cfg(test)]
     pub(crate) fn at_each<T: 'static>(
         mut look: impl FnMut(&str) -> T + 'static,

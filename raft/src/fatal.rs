@@ -1,13 +1,13 @@
-//! The one way out after a failed write or fsync: the process must end, because after one failed
-//! fsync the next may claim success over lost data. Nothing is retried here.
+//! Fatal error handling. After a failed write or fsync the process must exit. Retrying is unsafe,
+//! because the next fsync can report success even though the data was lost.
 
 use std::fmt;
 use std::io;
 use std::sync::Arc;
 use std::sync::OnceLock;
 
-/// Trips at most once. The daemon turns the hook into exit 70; until it does, every further operation
-/// of the store fails.
+/// A latch that trips on the first fatal error and calls a hook. The daemon's hook exits with code
+/// 70. Until then, every store operation fails.
 #[derive(Clone)]
 pub struct Fatal(Arc<Inner>);
 
@@ -17,7 +17,7 @@ struct Inner {
 }
 
 impl Fatal {
-    /// `hook` runs on whatever thread met the failure, once, with the reason.
+    /// `hook` is called once with the reason, on the thread that hit the error.
     pub fn new(hook: impl Fn(&str) + Send + Sync + 'static) -> Self {
         Self(Arc::new(Inner {
             reason: OnceLock::new(),
@@ -25,7 +25,7 @@ impl Fatal {
         }))
     }
 
-    /// Records the first reason and runs the hook; later calls change nothing.
+    /// Records the reason and calls the hook. Only the first call has an effect.
     pub fn trip(&self, reason: impl fmt::Display) {
         let reason = reason.to_string();
         if self.0.reason.set(reason.clone()).is_ok() {
@@ -34,12 +34,12 @@ impl Fatal {
         }
     }
 
-    /// Why the store refuses to work, once it does.
+    /// Returns the reason if the latch has tripped.
     pub fn reason(&self) -> Option<&str> {
         self.0.reason.get().map(String::as_str)
     }
 
-    /// Fails once tripped.
+    /// Returns an error if the latch has tripped.
     pub(crate) fn check(&self) -> io::Result<()> {
         match self.reason() {
             None => Ok(()),

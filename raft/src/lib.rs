@@ -1,5 +1,14 @@
-//! The consensus floor: one deterministic application replicated by openraft on RocksDB over mutual TLS.
-//! It knows no room of the product: entries are bytes, rows are bytes, peers are numbers.
+//! The consensus layer of aegis-updates. It replicates one deterministic state machine with
+//! openraft, stores the log and the state in RocksDB, and connects members over mutual TLS.
+//!
+//! The crate knows nothing about rolling updates: entries and rows are opaque bytes, and members
+//! are numeric IDs. A caller implements `application::Application`, opens a `store::Store` and
+//! passes both to `member::Member::start`. The returned `Member` proposes entries, serves
+//! linearizable reads and changes the membership.
+//!
+//! `network` is the transport between members, `pki` issues their certificates, and `view` exposes
+//! the current Raft status. `platform` swaps sockets, threads and storage for deterministic test
+//! doubles. See `docs/internals/consensus.md` for the design.
 
 pub mod application;
 mod durable;

@@ -1,5 +1,8 @@
-//! openraft's type parameters for this crate, and the conversions between its types and what is stored
-//! and sent. No field of an openraft type is ever written to disk or to the wire: records here are.
+//! openraft's type configuration, and the records that represent openraft's types on disk and on
+//! the wire.
+//!
+//! openraft's own types are never serialized. Converting them to the records defined here keeps the
+//! formats stable across openraft upgrades.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -11,8 +14,8 @@ use serde::{Deserialize, Serialize};
 use crate::application::{Membership, Node, Payload};
 
 openraft::declare_raft_types!(
-    /// One leader a term, as in the Raft paper: openraft's default admits several, but the product
-    /// speaks of "the leader of a term".
+    /// Allows one leader per term, as in the Raft paper. openraft's default allows several, but the
+    /// application relies on each term having a single leader.
     pub(crate) Types:
         D = Payload,
         R = Vec<u8>,
@@ -30,25 +33,26 @@ pub(crate) type LogId = openraft::alias::LogIdOf<Types>;
 pub(crate) type Vote = openraft::alias::VoteOf<Types>;
 pub(crate) type StoredMembership = openraft::alias::StoredMembershipOf<Types>;
 pub(crate) type ImageMeta = openraft::alias::SnapshotMetaOf<Types>;
-/// The core.
+/// The handle to openraft's core task.
 pub(crate) type Raft = openraft::Raft<Types, crate::store::StateMachine>;
 pub(crate) type RaftMembership = openraft::Membership<u64, Node>;
 
-/// A member that asks for the votes of a term, or got them.
+/// Identifies the candidate or leader that a vote is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Leader {
     term: u64,
     node: u64,
 }
 
-/// A leader that a majority elected. It carries the member, so that every log entry says who proposed it.
+/// Identifies a leader elected by a quorum. It includes the member ID, so that every log ID names
+/// the entry's proposer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Elected {
     pub(crate) term: u64,
     pub(crate) node: u64,
 }
 
-/// Two candidates of one term have no order: neither vote overrides the other (Raft §5.2).
+/// Two candidates in the same term are unordered, so neither vote overrides the other (Raft §5.2).
 impl PartialOrd for Leader {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         match self.term.cmp(&other.term) {
@@ -109,7 +113,7 @@ impl fmt::Display for Elected {
     }
 }
 
-/// A place in the log.
+/// The serialized form of a log ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Position {
     pub(crate) term: u64,
@@ -117,7 +121,7 @@ pub(crate) struct Position {
     pub(crate) index: u64,
 }
 
-/// A vote.
+/// The serialized form of a vote. `committed` is true once a quorum has granted it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Ballot {
     pub(crate) term: u64,
@@ -125,13 +129,14 @@ pub(crate) struct Ballot {
     pub(crate) committed: bool,
 }
 
-/// A log entry.
+/// The serialized form of a log entry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Record {
     pub(crate) at: Position,
     pub(crate) body: Body,
 }
 
+/// The serialized form of an entry's payload. `FirstOfTerm` is openraft's blank entry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Body {
     FirstOfTerm,
@@ -139,14 +144,14 @@ pub(crate) enum Body {
     Membership(Membership),
 }
 
-/// A configuration and the entry that set it.
+/// A membership and the log ID of the entry that set it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Configured {
     pub(crate) at: Option<Position>,
     pub(crate) membership: Membership,
 }
 
-/// What an image covers.
+/// The last log ID and the membership that a Raft snapshot or the stored state includes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Covered {
     pub(crate) last: Option<Position>,
@@ -277,7 +282,8 @@ pub(crate) fn from_raft(membership: &RaftMembership) -> Membership {
     }
 }
 
-/// Fails on a set of voters that is empty or names a member without a node: no cluster has written that.
+/// Fails if a voter set is empty or contains an ID without a node. A working cluster never writes
+/// either.
 fn to_raft(membership: Membership) -> io::Result<RaftMembership> {
     RaftMembership::new(membership.voters, membership.nodes).map_err(|error| {
         io::Error::new(

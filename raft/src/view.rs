@@ -1,4 +1,5 @@
-//! What consensus says now, copied out of openraft's metrics. Read-only; never trusted when old.
+//! Read-only copies of this member's Raft status, taken from openraft's metrics. A copy is never
+//! updated, so callers should take a new one for each decision.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -10,31 +11,33 @@ use crate::application::{Membership, Node};
 use crate::network::leads_alone;
 use crate::types::{Types, from_raft};
 
-/// A snapshot of this member's view. Cheap to make: one copy of the metrics, no message to the core.
+/// This member's Raft status at one point in time. Creating it copies the metrics and sends no
+/// message to the Raft core.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConsensusView {
     /// This member.
     pub id: u64,
-    /// Who leads, as far as this member knows. A leader that lost its quorum still names itself here:
-    /// act on it only while `quorum_ack_age` is fresh.
+    /// The leader, as far as this member knows. A leader that has lost its quorum still reports
+    /// itself, so check `quorum_ack_age` before relying on this.
     pub leader: Option<u64>,
     pub term: u64,
     pub role: Role,
     pub voters: BTreeSet<u64>,
     pub learners: BTreeSet<u64>,
     pub nodes: BTreeMap<u64, Node>,
-    /// True while the newest configuration is not committed or is in its joint phase.
+    /// True while the latest membership is uncommitted or is a joint configuration.
     pub membership_changing: bool,
-    /// Index of the newest entry applied by this member and on its way to disk.
+    /// The index of the last applied entry. Its effects may not be synced to disk yet.
     pub last_applied: Option<u64>,
     /// Index of the newest entry in this member's log.
     pub last_log: Option<u64>,
-    /// Age of the newest moment at which a majority acknowledged this leader; `None` when this member
-    /// does not lead or was never acknowledged. Zero for a leader that is the only voter.
+    /// The time since a quorum last acknowledged this leader. It is zero for a leader that is the
+    /// only voter, and `None` if this member is not the leader or has not been acknowledged yet.
     pub quorum_ack_age: Option<Duration>,
-    /// Progress of every other member; empty unless this member leads.
+    /// The replication progress of every other member. Empty unless this member is the leader.
     pub replication: BTreeMap<u64, Replication>,
-    /// False once the core has stopped; the fatal hook has then been called, unless it was shut down.
+    /// False once the Raft core has stopped. Unless that was a requested shutdown, the fatal hook
+    /// has been called.
     pub running: bool,
 }
 
@@ -47,25 +50,30 @@ pub enum Role {
     Stopped,
 }
 
+/// The leader's view of one follower or learner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Replication {
-    /// The newest index known to lie in that member's log.
+    /// The highest index known to be in that member's log.
     pub matched: Option<u64>,
-    /// Time since that member last acknowledged anything; `None` before its first answer in this term.
+    /// The time since that member's last acknowledgement, or `None` before its first one in this
+    /// term.
     pub last_contact_age: Option<Duration>,
 }
 
-/// Whether a member votes and acknowledges.
+/// Whether this member may vote and acknowledge entries. This depends on the check for a store that
+/// was restored from an old copy (see `store::reports`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Participation {
-    /// It has started, and asks the others what they remember of it.
+    /// The member has just started and is checking its store against its peers.
     Asking,
+    /// The check passed. The member votes and acknowledges entries.
     Full,
-    /// Its store is an older copy of itself: it would take back what it acknowledged, so it takes no part.
+    /// The store is older than what the member has already acknowledged. Participating could lose
+    /// committed entries, so the member neither votes nor acknowledges.
     Outdated,
 }
 
-/// What changed last; every change of any field wakes the watchers.
+/// A small subset of the Raft status. `Member::watch` notifies on every change to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Progress {
     pub applied: Option<u64>,
@@ -76,14 +84,15 @@ pub struct Progress {
 }
 
 impl ConsensusView {
-    /// `applied` comes from the store: the metrics tell of it only after the proposer was answered.
+    /// `applied` comes from the store, because openraft updates its metrics only after the proposer
+    /// has received its reply.
     pub(crate) fn of(metrics: &RaftMetrics<Types>, applied: Option<u64>) -> Self {
         let membership = from_raft(metrics.membership_config.membership());
         let joint = membership.voters.len() > 1;
         let heard = metrics.heartbeat.as_ref();
         let replication = metrics.replication.iter().flatten();
         let others = replication.filter(|(id, _)| **id != metrics.id);
-        // openraft counts the acknowledgements of others, and alone there are none.
+        // openraft tracks only acknowledgements from other members, and a sole voter gets none.
         let acked = metrics.last_quorum_acked.map(|at| at.elapsed());
         let quorum_ack_age = if leads_alone(metrics) {
             Some(Duration::ZERO)
@@ -120,12 +129,12 @@ impl ConsensusView {
         }
     }
 
-    /// True while this member leads and a majority acknowledged it no longer than `age_max` ago.
+    /// Returns whether this member is the leader and a quorum acknowledged it within `age_max`.
     pub fn leads_within(&self, age_max: Duration) -> bool {
         self.role == Role::Leader && self.quorum_ack_age.is_some_and(|age| age <= age_max)
     }
 
-    /// The configuration in the application's own words; the joint phase shows only the union.
+    /// Returns the membership. A joint configuration is flattened into the union of its voters.
     pub fn membership(&self) -> Membership {
         Membership {
             voters: vec![self.voters.clone()],

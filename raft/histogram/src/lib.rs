@@ -1,21 +1,24 @@
-//! Stands in for the crate of this name, through which openraft counts what it does. That one keeps tables for sixteen
-//! widths, 26 MB in every process, and openraft shows the counts only with a feature that is off here. So this one has
-//! the same face as far as openraft uses it, and counts by powers of two.
+//! A minimal replacement for the `base2histogram` crate, which openraft uses for internal
+//! statistics.
+//!
+//! The original keeps lookup tables for sixteen bucket widths, which cost 26 MB in every process.
+//! openraft exposes the statistics only with a feature that is disabled here. This crate provides
+//! just the API that openraft uses, with one bucket per power of two.
 
 use std::fmt;
 use std::marker::PhantomData;
 
-/// How often values came, by their number of bits.
+/// Counts values in buckets by their bit length.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Histogram<T = ()> {
     counts: [u64; BITS + 1],
-    /// What that crate lets its users attach; nobody does here.
+    /// The original crate lets users attach data of this type. It is unused here.
     data: PhantomData<T>,
 }
 
 const BITS: usize = u64::BITS as usize;
 
-/// The smallest value of the power of two in which each percentile lies.
+/// Percentiles, each rounded down to a power of two.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PercentileStats {
     pub samples: u64,
@@ -35,7 +38,7 @@ impl fmt::Display for PercentileStats {
     }
 }
 
-/// Histograms that would be drawn together; nothing here draws.
+/// A set of named histograms. Unlike the original, it cannot be rendered.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AsciiChart<T = ()>(Vec<(String, Histogram<T>)>);
 

@@ -1,5 +1,5 @@
-//! What a power cut leaves of a directory: the names that it had when it was synced last, and of each file the bytes that
-//! it had when that was.
+//! Simulates power loss for tests by recording every fsync. A directory keeps the entries that it
+//! had at its last sync, and each file keeps the length that it had at its last sync.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
-/// A file under whatever name: an inode is used again, but not with the same time of birth.
+/// Identifies a file across renames. The creation time distinguishes files that reuse an inode.
 type Id = (u64, Option<SystemTime>);
 
 static SYNCED: Mutex<Synced> = Mutex::new(Synced {
@@ -18,6 +18,7 @@ static SYNCED: Mutex<Synced> = Mutex::new(Synced {
     names: BTreeMap::new(),
 });
 
+/// The length of each file and the entries of each directory, as of their last sync.
 struct Synced {
     bytes: BTreeMap<Id, u64>,
     names: BTreeMap<PathBuf, BTreeMap<OsString, Id>>,
@@ -35,7 +36,8 @@ pub(super) fn directory_synced(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Makes `to` what a power cut would leave of `from` now. A file that was removed since the last sync is gone.
+/// Copies into `to` what would remain of `from` after a power loss now. Files removed since the
+/// last sync are not restored.
 pub(crate) fn cut(from: &Path, to: &Path) -> io::Result<()> {
     let here = names(from)?;
     let synced = synced();

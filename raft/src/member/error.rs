@@ -1,4 +1,5 @@
-//! What can go wrong, told apart by what the caller may do about it.
+//! The errors of `Member`'s operations. Variants are distinguished by what the caller can safely do
+//! next.
 
 use std::convert::Infallible;
 
@@ -7,33 +8,38 @@ use thiserror::Error;
 
 use crate::store::OpenError;
 
-/// Why a write gave no reply. Whoever stands between the log and the client hands it on as it is.
-/// `R`: why the application refused it. Consensus itself refuses nothing.
+/// Why a write returned no reply. Every layer between the log and the client passes it on
+/// unchanged.
+///
+/// `R` is the application's rejection type. This crate never returns `Refused` itself.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Error)]
 #[serde(rename_all = "snake_case")]
 pub enum WriteError<R = Infallible> {
-    /// It changed nothing, and would not when it is sent again.
+    /// The application rejected the write. Nothing changed, and a retry would be rejected too.
     #[error("{0}")]
     Refused(R),
-    /// It is in no log and never will be: try the leader, or wait for one.
+    /// The write is not in any log and never will be. Retry on the leader, or wait for one to be
+    /// elected.
     #[error(transparent)]
     NotWritten(#[from] Unavailable),
-    /// It may have been appended, and may still commit: repeat only with the same request key.
+    /// The write may have been appended and may still commit. Retry only with the same idempotency
+    /// key.
     #[error("the request may or may not have taken effect")]
     OutcomeUnknown,
 }
 
-/// Why nobody answers for the group at this moment.
+/// Why the cluster cannot serve a request right now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Error)]
 #[serde(rename_all = "snake_case")]
 pub enum Unavailable {
     /// No majority confirmed the leader in time.
     #[error("the cluster has no quorum; nothing was changed")]
     QuorumLost,
-    /// Nobody is known to lead, the leader is changing, or another leads than was asked for.
+    /// No leader is known, leadership is being transferred, or the addressed member is not the
+    /// leader.
     #[error("the cluster currently has no leader; nothing was changed")]
     NoLeader,
-    /// This member cannot go on.
+    /// This member has stopped or is stopping.
     #[error("this member is shutting down; nothing was changed")]
     ShuttingDown,
 }
@@ -43,10 +49,10 @@ pub enum Unavailable {
 pub enum StartError {
     #[error(transparent)]
     Store(OpenError),
-    /// A certificate, key or CA does not fit.
+    /// A certificate, key or CA is invalid.
     #[error("invalid member credentials: {0}")]
     Credentials(String),
-    /// Timing or policy that consensus refuses.
+    /// openraft rejected the timing or the snapshot policy.
     #[error("invalid Raft settings: {0}")]
     Settings(String),
     #[error("failed to start the Raft member: {0}")]
@@ -55,7 +61,7 @@ pub enum StartError {
 
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum InitError {
-    /// The store already holds a log; forming is done once.
+    /// The store already contains a log.
     #[error("this member already has a Raft log; a cluster can be initialized only once")]
     AlreadyFormed,
     #[error("this member stopped after a fatal error: {0}")]
@@ -66,13 +72,13 @@ pub enum InitError {
 pub enum MembershipError {
     #[error("this member is not the leader")]
     NotLeader,
-    /// One at a time.
+    /// Only one change can be in progress at a time.
     #[error("an earlier membership change is not committed yet")]
     InProgress,
-    /// The change makes no sense for the present configuration; the text says why.
+    /// The change is invalid for the current membership.
     #[error("membership change rejected: {0}")]
     Refused(String),
-    /// It may have been appended.
+    /// The change may have been appended and may still commit.
     #[error("the outcome of the membership change is unknown")]
     Unknown,
     #[error("this member stopped after a fatal error: {0}")]
@@ -83,13 +89,13 @@ pub enum MembershipError {
 pub enum TransferError {
     #[error("this member is not the leader")]
     NotLeader,
-    /// Not a voter, or this member itself; nothing was done.
+    /// The target is not a voter, or is already the leader. The transfer did not start.
     #[error("cannot transfer leadership: {0}")]
     BadTarget(String),
-    /// The target did not catch up or did not answer in time; nothing was done.
+    /// The target did not catch up or respond in time. The transfer did not start.
     #[error("cannot transfer leadership because the target is not ready: {0}")]
     TargetNotReady(String),
-    /// The handoff was begun and somebody else leads now.
+    /// The transfer started, but a member other than the target was elected.
     #[error("member {leader} became the leader instead, in term {term}")]
     WentElsewhere { leader: u64, term: u64 },
     #[error("the leadership transfer timed out; the cluster may have no leader for a few seconds")]

@@ -1,5 +1,5 @@
-//! Changing the group: one change at a time, each waited for until its configuration is committed.
-//! Who may join or vote is decided by the caller.
+//! Membership changes. They run one at a time, and each waits until the new membership is
+//! committed. The caller decides which members may join or vote.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,7 +18,7 @@ use crate::view::Role;
 type Change = ChangeMembers<u64, Node>;
 
 impl Member {
-    /// Adds a member without a vote and waits until the change is committed, not until it caught up.
+    /// Adds a learner. Waits for the change to commit, but not for the learner to catch up.
     pub async fn add_learner(
         &self,
         id: u64,
@@ -41,7 +41,7 @@ impl Member {
         .await
     }
 
-    /// Gives a learner a vote.
+    /// Promotes a learner to a voter.
     pub async fn promote(&self, id: u64, timeout: Duration) -> Result<(), MembershipError> {
         let view = self.view();
         if view.voters.contains(&id) && !view.membership_changing {
@@ -55,7 +55,7 @@ impl Member {
         .await
     }
 
-    /// Takes a member's vote; it stays a learner.
+    /// Demotes a voter to a learner.
     pub async fn demote(&self, id: u64, timeout: Duration) -> Result<(), MembershipError> {
         self.check_leaves(id)?;
         let view = self.view();
@@ -70,8 +70,8 @@ impl Member {
         .await
     }
 
-    /// Removes a member for good; its id is never used again. The leader cannot remove itself: hand
-    /// leadership over first.
+    /// Removes a member permanently. Its ID is never reused. The leader cannot remove itself and
+    /// must transfer leadership first.
     pub async fn remove(&self, id: u64, timeout: Duration) -> Result<(), MembershipError> {
         self.check_leaves(id)?;
         let view = self.view();
@@ -102,8 +102,9 @@ impl Member {
         .await
     }
 
-    /// Ends a change whose first half is committed: its second half is the caller's, who may have died or
-    /// given up between. `retain`: a voter that leaves stays a learner.
+    /// Completes a change that was left in joint consensus. The task that starts a change also
+    /// proposes its second step, so the change stalls if that task crashes or times out. If
+    /// `retain` is true, removed voters become learners.
     pub async fn finish(&self, retain: bool, timeout: Duration) -> Result<(), MembershipError> {
         let deadline = Instant::now() + timeout;
         let Ok(_one) = self.0.changing.try_lock() else {
@@ -157,7 +158,7 @@ impl Member {
         self.wait_committed(index, deadline).await
     }
 
-    /// The next change must not begin before.
+    /// Waits until the membership at `index` is committed, so that the next change can start.
     async fn wait_committed(&self, index: u64, deadline: Instant) -> Result<(), MembershipError> {
         let mut metrics = self.0.raft.metrics();
         loop {

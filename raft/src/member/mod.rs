@@ -1,5 +1,13 @@
-//! One member of the group: the store, the core and the listener put together.
-//! Forwarding a proposal to the leader is the caller's work.
+//! A running Raft member, which combines the store, the Raft core (openraft's main task) and the
+//! peer listener.
+//!
+//! `Member` is the crate's main handle. Its methods are split by topic into `start`, `propose`,
+//! `read`, `membership` and `transfer`. A follower does not forward proposals to the leader; the
+//! caller does that.
+//!
+//! Three background tasks run beside the listener. `monitor` watches the core and the disk, `pulse`
+//! drives heartbeats and elections, and `reports` detects a store that was restored from an old
+//! copy.
 
 mod error;
 mod membership;
@@ -35,12 +43,12 @@ use crate::store::{Appended, Disk};
 use crate::types::Raft;
 use crate::view::{ConsensusView, Participation, Progress};
 
-/// How long a clean shutdown tries to hand leadership over, and how long it waits for the last user of
-/// the database.
+/// The time allowed for transferring leadership during a clean shutdown.
 const FAREWELL_MAX: Duration = Duration::from_secs(2);
+/// How long a shutdown waits for other tasks to release the database.
 const CLOSE_MAX: Duration = Duration::from_secs(5);
 
-/// A running member. Clones share it.
+/// A handle to a running member. Clones refer to the same member.
 #[derive(Clone)]
 pub struct Member(Arc<Running>);
 
@@ -53,7 +61,7 @@ struct Running {
     applied: watch::Receiver<Option<u64>>,
     heard: Heard,
     participation: Arc<watch::Sender<Participation>>,
-    /// One membership change at a time, from this member's side.
+    /// Held during a membership change, so that this member makes only one at a time.
     changing: tokio::sync::Mutex<()>,
     stop: watch::Sender<bool>,
     tasks: Mutex<Vec<JoinHandle<()>>>,
@@ -65,52 +73,58 @@ impl Member {
         self.0.id
     }
 
-    /// Calls the product's routes of other members, on connections apart from Raft's.
+    /// Returns a client for the application's routes on other members. It does not share
+    /// connections with Raft traffic.
     pub fn peer_client(&self) -> PeerClient {
         self.0.network.peer_client()
     }
 
-    /// Shows this certificate and trusts these CAs from now on, without closing what works.
+    /// Switches to a new certificate and set of trusted CAs. Connections that are still trusted
+    /// stay open.
     pub fn renew(&self, credentials: &Credentials) -> Result<(), pki::Error> {
         self.0.network.renew(credentials)
     }
 
-    /// True once no connection to another member is left that was made with former credentials. Closes those that are
-    /// idle: ask again while it is false.
+    /// Closes idle outgoing connections that use old credentials, and returns whether none remain.
+    /// Poll it until it returns true.
     pub fn is_renewed(&self) -> bool {
         self.0.network.is_renewed()
     }
 
-    /// What consensus says now.
+    /// Returns the current Raft status.
     pub fn view(&self) -> ConsensusView {
         let metrics = self.0.raft.metrics();
         let applied = *self.0.applied.borrow();
         let mut view = ConsensusView::of(&metrics.borrow_watched(), applied);
-        // A core that panicked has left its last metrics behind.
+        // After a panic in the core, its last metrics still report it as running.
         view.running &= self.0.progress.borrow().running;
         view
     }
 
-    /// Whether it votes and acknowledges; tells of every change.
+    /// Subscribes to whether this member may vote and acknowledge entries.
     pub fn participation(&self) -> watch::Receiver<Participation> {
         self.0.participation.subscribe()
     }
 
-    /// As [`Member::view`], the little that most questions need: whom to ask, and whether this member leads.
+    /// A cheaper alternative to `view` for callers that need only the leader, term, role or applied
+    /// index.
     pub fn progress(&self) -> Progress {
         let metrics = self.0.raft.metrics();
         let applied = *self.0.applied.borrow();
         Progress::of(&metrics.borrow_watched(), applied)
     }
 
-    /// Time since a leader was last heard here; `None` before the first. A member that is cut off goes on
-    /// naming its last leader in the view, because pre-vote leaves its term alone; this tells. It means
-    /// nothing while this member leads.
+    /// Returns the time since the last message from a leader, or `None` before the first. The value
+    /// is meaningless while this member is the leader.
+    ///
+    /// Use it to detect a partition. An isolated member keeps reporting its last leader in `view`,
+    /// because pre-vote leaves its term unchanged.
     pub fn leader_contact_age(&self) -> Option<Duration> {
         self.0.heard.age()
     }
 
-    /// Why another member that this one has lost gave no answer: it may have removed this one, or their clocks differ.
+    /// Returns the latest error for the peer that has been unreachable the longest. It can show,
+    /// for example, that this member was removed or that the clocks differ.
     pub fn lost(&self) -> Option<String> {
         self.0.network.lost()
     }
@@ -120,19 +134,22 @@ impl Member {
         self.0.progress.clone()
     }
 
-    /// The append since which the group did not get on, as far as this member knows. An opening counts once it is
-    /// applied, a leader's empty entry never.
+    /// Returns the last append that shows that the cluster was making progress. A term's opening
+    /// entry (`Payload::opening`) counts once it is applied. A leader's blank entry never counts.
     pub fn idle_since(&self) -> Option<Appended> {
         self.disk().and_then(|disk| disk.idle_since())
     }
 
-    /// The append of [`Self::idle_since`], and the newest elections after it: when this member knows of a majority.
+    /// Returns the times at which this member knows that a quorum existed: the append from
+    /// `idle_since`, followed by up to two later elections. A new leader uses them to measure an
+    /// outage.
     pub fn signs_of_life(&self) -> Vec<Appended> {
         let disk = self.disk();
         disk.map(|disk| disk.signs_of_life()).unwrap_or_default()
     }
 
-    /// Journal rows with `from <= key < to`, at most `limit`, in key order or from the end backwards.
+    /// Returns up to `limit` journal rows with `from <= key < to`, in ascending key order or, if
+    /// `backwards`, descending.
     pub fn journal(
         &self,
         from: &[u8],
@@ -146,8 +163,8 @@ impl Member {
         disk.journal(from, to, limit, backwards)
     }
 
-    /// Hands leadership over when this member leads and somebody can take it, stops the core and the
-    /// listener, joins the write-ahead thread and closes the database. Later calls do nothing.
+    /// Transfers leadership if possible, stops the Raft core and the listener, joins the WAL thread
+    /// and closes the database. Later calls do nothing.
     pub async fn shutdown(&self) {
         let Some(disk) = self
             .0
@@ -160,7 +177,7 @@ impl Member {
         };
         self.hand_over_before_leaving().await;
         self.report_before_leaving(disk.clone()).await;
-        // Nobody listens any more when the tasks have ended already.
+        // This fails only if all tasks have already exited.
         let _ = self.0.stop.send(true);
         if let Err(error) = self.0.raft.shutdown().await {
             tracing::error!(%error, "the Raft core did not stop cleanly");
@@ -168,13 +185,14 @@ impl Member {
         let tasks =
             std::mem::take(&mut *self.0.tasks.lock().unwrap_or_else(PoisonError::into_inner));
         for task in tasks {
-            // A task that panicked has said so; the others end by themselves.
+            // An error means that the task panicked, which has already been printed.
             let _ = task.await;
         }
         close(disk).await;
     }
 
-    /// What came since the last report would else be remembered by nobody.
+    /// Sends a final progress report. Without it, no peer could detect the loss of the entries
+    /// appended since the previous report.
     async fn report_before_leaving(&self, disk: Arc<Disk>) {
         let reporter = Reporter {
             raft: self.0.raft.clone(),
@@ -201,17 +219,18 @@ impl Member {
 /// A key and its value in the journal column.
 pub type JournalRow = (Vec<u8>, Vec<u8>);
 
-/// Ends the write-ahead thread and RocksDB's own, then drops the database once nobody uses it: a process
-/// that exits before that may abort in RocksDB's destructors.
+/// Stops the WAL thread and RocksDB's background threads, and drops the database once it has no
+/// other users. A process that exits before then can abort in RocksDB's destructors.
 async fn close(disk: Arc<Disk>) {
     let deadline = Instant::now() + CLOSE_MAX;
     while Arc::strong_count(&disk) > 1 && Instant::now() < deadline {
-        // Tasks of the stopped core drop their handles as they are cancelled; nothing announces it.
+        // The core's tasks drop their handles as they are cancelled. There is no event for that, so
+        // poll.
         sleep(Duration::from_millis(5)).await;
     }
     if Arc::strong_count(&disk) > 1 {
         tracing::warn!("the Raft store is still in use at shutdown");
     }
-    // It joins a thread and waits for background work; an error means that it panicked.
+    // Closing blocks while it joins the threads. An error means that it panicked.
     let _ = off_runtime(move || disk.close()).await;
 }

@@ -1,5 +1,6 @@
-//! Watches the core and the disk: turns metrics into progress, a dead core or a stuck disk into the
-//! fatal switch, and much log into an image. It decides nothing about the cluster.
+//! The background task that watches the Raft core and the store. It publishes `Progress`, raises a
+//! fatal error if the core dies or the disk stalls, and triggers a Raft snapshot when the log grows
+//! large.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,15 +17,16 @@ use crate::store::Disk;
 use crate::types::{Configured, LogId, Raft, Types};
 use crate::view::Progress;
 
-/// A write or sync that runs longer means a disk that is gone or as good as gone: a member that cannot
-/// write must not keep the lead.
+/// A write or sync that takes longer than this is a fatal error. A member that cannot write must
+/// not remain the leader.
 const STALL_MAX: Duration = Duration::from_secs(10);
 const WRITE_PACE: Duration = Duration::from_millis(5);
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// The log may grow to so many times its image (Ongaro's dissertation, §5.1.2).
+/// The log may grow to this multiple of the snapshot size (Ongaro's dissertation, §5.1.2).
 const LOG_PER_IMAGE: u64 = 4;
-/// A cluster with little to do has an image of so many entries, too, or its log would grow for months. Not more often than
-/// that, since an image has all of the state in it.
+/// At every `PERIODIC_SNAPSHOT_INTERVAL`, a snapshot is built if at least this many entries were
+/// applied since the last one. Otherwise the log of a mostly idle cluster would grow for months.
+/// The limits keep snapshots rare, because each contains the whole state.
 const QUIET_ENTRIES: u64 = 2_000;
 const QUIET_EVERY: Duration = Duration::from_secs(5 * 60);
 
@@ -52,8 +54,11 @@ pub(super) fn spawn(
     (tokio::spawn(running), receiver)
 }
 
-/// What was applied goes into the file at once, or a member that is killed would show an older state when it is back. Under
-/// steady writes the log's own syncs take it along, and to wake their thread for each entry would only hold them up.
+/// Flushes the WAL promptly after entries are applied, so that a killed member does not restart
+/// with an older state.
+///
+/// Flushes are rate-limited. Under steady writes the log's syncs already include this data, and
+/// waking the WAL thread for every entry would slow them down.
 async fn write_applied(disk: Arc<Disk>) {
     let mut applied = disk.applied();
     while applied.changed().await.is_ok() {
@@ -76,7 +81,8 @@ impl Monitor {
                 _ = stopped.changed() => break,
                 _ = look.tick() => self.look_at_disk().await,
                 _ = quiet.tick() => self.shorten_log().await,
-                // The core has ended, and nobody told it to: a panic leaves a member that looks alive.
+                // The core stopped without a shutdown request. After a panic the member would
+                // otherwise look alive.
                 changed = metrics.changed() => if changed.is_err() {
                     self.disk.fatal().trip("the Raft core stopped unexpectedly");
                     break;
@@ -98,6 +104,7 @@ impl Monitor {
         progress.send_modify(|known| known.running = false);
     }
 
+    /// Raises a fatal error if the disk has stalled, and triggers a snapshot if the log is large.
     async fn look_at_disk(&self) {
         let busy = self.disk.busy_for();
         if busy > STALL_MAX {
@@ -105,7 +112,8 @@ impl Monitor {
                 "a Raft store operation has been blocked for {busy:?}"
             ));
         }
-        // An image has the whole journal. Built at fixed distances, each would cost more than the one before for the same gain.
+        // A snapshot contains the whole journal. With a fixed threshold, each one would cost more
+        // than the last and free the same amount of log.
         let worth = self
             .images
             .log_bytes
@@ -123,12 +131,13 @@ impl Monitor {
             index(&metrics.last_applied).saturating_sub(index(&metrics.snapshot))
         };
         if since_image >= QUIET_ENTRIES {
-            // A core that has ended says so elsewhere.
+            // This fails only if the core has stopped, which `run` handles.
             let _ = self.raft.trigger().snapshot().await;
         }
     }
 
-    /// A panic in the core leaves a member that looks alive: the process must end.
+    /// Raises a fatal error if the core has failed. The process must exit, because the member would
+    /// otherwise look alive.
     fn check(&self, metrics: &RaftMetrics<Types>) {
         match &metrics.running_state {
             Ok(()) | Err(openraft::errors::Fatal::Stopped) => {}
@@ -190,7 +199,7 @@ mod tests {
         }
     }
 
-    /// A core that panicked is gone in the same way, and its last metrics call it well.
+    /// Stopping the core stands in for a panic, after which the last metrics still look healthy.
     #[tokio::test]
     async fn consensus_that_ends_by_itself_ends_the_process() {
         let dir = TempDir::new().unwrap();

@@ -1,4 +1,5 @@
-//! Proposing: one payload is appended, committed and applied; or the error says whether it may have been written.
+//! Proposes a payload and waits until it is committed and applied. On failure, the error states
+//! whether the entry may have been written.
 
 use std::time::Duration;
 
@@ -11,23 +12,25 @@ use super::error::{Unavailable, WriteError};
 use crate::application::Payload;
 use crate::types::Elected;
 
-/// What a committed and applied proposal gave.
+/// The result of a committed and applied proposal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reply {
     pub index: u64,
     pub term: u64,
-    /// [`crate::application::Applied::reply`] of that entry.
+    /// The entry's `Applied::reply`.
     pub bytes: Vec<u8>,
 }
 
 impl Member {
-    /// Appends, commits and applies one payload here, on the leader. A follower does not forward.
+    /// Appends, commits and applies a payload. Fails on a follower, which does not forward it.
     pub async fn propose(&self, payload: Payload, timeout: Duration) -> Result<Reply, WriteError> {
         self.submit(None, payload, timeout).await
     }
 
-    /// As [`Member::propose`], but written only while this member leads exactly `term`. For proposals that were decided
-    /// on what that term's leader saw. `R` is the caller's own type of refusal; none is made here.
+    /// Like `propose`, but appends the entry only if this member is the leader of `term`. Use it
+    /// for decisions based on what the leader observed in that term.
+    ///
+    /// `R` is the caller's rejection type. This method never returns a rejection.
     pub async fn propose_in_term<R>(
         &self,
         term: u64,
@@ -54,7 +57,7 @@ impl Member {
         }
         match timeout_at(deadline, write).await {
             Ok(Ok(())) => {}
-            // A core that died may have written the entry before.
+            // The core may have written the entry before it stopped or timed out.
             Ok(Err(_)) | Err(_) => return Err(WriteError::OutcomeUnknown),
         }
         match timeout_at(deadline, answer).await {
@@ -74,8 +77,8 @@ impl Member {
                     }
                 }))
             }
-            // Another leader's log replaced ours, and may have the entry all the same; or the core dropped the responder, or
-            // is late, and the entry may be in the log.
+            // Either a new leader truncated our log but may hold the entry itself, or the core
+            // dropped the responder or timed out. In each case the entry may still commit.
             Ok(Ok(Err(_)) | Err(_)) | Err(_) => Err(WriteError::OutcomeUnknown),
         }
     }

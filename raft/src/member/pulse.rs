@@ -1,14 +1,17 @@
-//! Drives heartbeats and decides when a follower may start an election. It adds three things to openraft's own timer.
+//! Drives heartbeats and decides when a follower may start an election. It adds three things to
+//! openraft's own timer.
 //!
-//! - **Low idle cost.** openraft's timer ticks about five times per heartbeat interval on every member. This task
-//!   disables it on the leader, where it triggers the heartbeats itself, and on a follower that is in contact with the
-//!   leader.
-//! - **An adaptive election timeout.** openraft's timeout is fixed, so late heartbeats on a busy host would cause
-//!   repeated elections. A follower enables the timer only after [`Heard::patience`], which grows with the recent gaps
-//!   between the leader's messages. This relies on `tick(false)` also suspending elections.
-//! - **Fast failover when the leader's process exits.** The leader's connections close and its host refuses new ones.
-//!   The followers then drop their leader leases and campaign in turn, without waiting for the timeout. One follower
-//!   that wrongly suspects the leader cannot depose it, because the other voters still hold their leases.
+//! - **Low idle cost.** openraft's timer ticks about five times per heartbeat interval on every
+//!   member. This task disables it on the leader, where it triggers the heartbeats itself, and on a
+//!   follower that is in contact with the leader.
+//! - **An adaptive election timeout.** openraft's timeout is fixed, so late heartbeats on a busy
+//!   host would cause repeated elections. A follower enables the timer only after
+//!   `LeaderContact::election_timeout`, which grows with the recent gaps between the leader's
+//!   messages. This relies on `tick(false)` also suspending elections.
+//! - **Fast failover when the leader's process exits.** The leader's connections close and its host
+//!   refuses new ones. The followers then drop their leader leases and campaign in turn, without
+//!   waiting for the timeout. One follower that wrongly suspects the leader cannot depose it,
+//!   because the other voters still hold their leases.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -82,6 +85,8 @@ impl Pulse {
         }
     }
 
+    /// Called when a connection from the leader closes. Starts a fast failover if the leader's
+    /// process has exited.
     async fn look_for_the_leader(&self) {
         let leads = self.raft.metrics().borrow_watched().state == ServerState::Leader;
         let Some(leader) = self.heard.leader().filter(|_| !leads) else {

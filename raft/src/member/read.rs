@@ -1,5 +1,6 @@
-//! Linearizable reads: the leader confirms itself with a majority, here or over the network, and this
-//! member waits until it has applied up to the point it was given (Raft §8, "read index").
+//! Linearizable reads on any member, using Raft's read index (§8). The leader confirms its
+//! leadership with a quorum and returns an index. This member then waits until it has applied that
+//! index.
 
 use std::time::Duration;
 
@@ -9,13 +10,14 @@ use super::Member;
 use super::error::Unavailable;
 use crate::network::{ReadIndexAnswer, read_point};
 
-/// Before another attempt, when the leader that was asked is none any more: at first, and at the slowest,
-/// because many may wait at once for a leader that is long in coming.
+/// The initial and maximum delays between attempts to get a read index. The delay grows because
+/// many readers may be waiting for a slow election.
 const ASK_AGAIN: Duration = Duration::from_millis(20);
 const ASK_AGAIN_MAX: Duration = Duration::from_millis(160);
 
 impl Member {
-    /// Gives the index of the read point. Reads of the application made after it returns are linearizable.
+    /// Gets a read index from the leader, waits until it is applied here and returns it. Reads of
+    /// the application's state after this call are linearizable.
     pub async fn read_index(&self, timeout: Duration) -> Result<u64, Unavailable> {
         let deadline = Instant::now() + timeout;
         let index = self.ask_for_point(deadline).await?;
@@ -28,6 +30,8 @@ impl Member {
         self.wait_applied(index, Instant::now() + timeout).await
     }
 
+    /// Requests a read index from the current leader, and retries across leader changes until
+    /// `deadline`.
     async fn ask_for_point(&self, deadline: Instant) -> Result<u64, Unavailable> {
         let mut pause = ASK_AGAIN;
         loop {
@@ -48,7 +52,7 @@ impl Member {
             if !self.view().running {
                 return Err(Unavailable::ShuttingDown);
             }
-            // Someone else may lead by now; a change of leader wakes at once, the rest is patience.
+            // Retry after the delay, or immediately if the leader changes.
             let mut progress = self.watch();
             let again = (Instant::now() + pause).min(deadline);
             let moved = progress.wait_for(|now| now.leader != leader || !now.running);

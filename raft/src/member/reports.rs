@@ -1,5 +1,9 @@
-//! A member reports to the others, and before it takes part it asks them what they remember of it. What a report is,
-//! and why there are reports, stands in `store::reports`.
+//! The task that detects whether this member's store was restored from an old copy.
+//!
+//! Each member sends an increasing *report number* to its peers, which store it. At startup, a
+//! member asks its peers for the highest number that they have from it, and participates in Raft
+//! only if its own store is not behind. `store::reports` explains why this is needed and how the
+//! numbers are stored.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -17,14 +21,15 @@ use crate::store::Disk;
 use crate::types::{Configured, Raft};
 use crate::view::Participation;
 
-/// Entries that come within this are reported together.
+/// The minimum time between reports. One report covers all entries appended in the meantime.
 const REST: Duration = Duration::from_secs(5);
-/// A host that is off answers nothing, and must not hold up the start of one that needs no answer of it.
+/// Kept short, so that a powered-off peer does not delay a startup that does not need its response.
 const ANSWER_MAX: Duration = Duration::from_millis(500);
 const ASK_AGAIN: Duration = Duration::from_millis(50);
-/// With fewer voters learners remember too, or nobody else would.
+/// With fewer voters than this, learners also store reports, so that there are enough witnesses.
 const VOTERS_ENOUGH: usize = 3;
 
+/// Runs the startup check and then sends progress reports to the peers.
 #[derive(Clone)]
 pub(super) struct Reporter {
     pub(super) raft: Raft,
@@ -49,6 +54,8 @@ impl Reporter {
         }
     }
 
+    /// Waits for the startup check to pass and enables elections, then reports whenever the log has
+    /// changed.
     async fn work(&self) -> io::Result<()> {
         let mut configured = self.configured();
         while !self.may_begin(&mut configured).await? {
@@ -71,10 +78,13 @@ impl Reporter {
         }
     }
 
-    /// True once a majority of the voters, this member included, has answered and nobody remembers more of it.
+    /// Queries the peers and returns whether a majority of voters, including this member, has
+    /// responded. If a peer has a newer membership, adopts it and returns false. `exchange` marks
+    /// the member as outdated if a response shows that it is.
     async fn may_begin(&self, configured: &mut Configured) -> io::Result<bool> {
         let others = self.witnesses(&configured.membership);
-        // No new number: one whose store is outdated would get nearer to what it lacks with each start.
+        // Do not increment the number here. An outdated store would catch up with its peers' number
+        // by restarting repeatedly.
         let answers = self.exchange(self.disk.number().await?, others).await?;
         let whole = answers.iter().filter(|(_, answer)| answer.whole);
         let mut present: BTreeSet<u64> = whole.map(|(id, _)| *id).collect();
@@ -91,7 +101,8 @@ impl Reporter {
         Ok(voters.all(|voters| voters.intersection(&present).count() * 2 > voters.len()))
     }
 
-    /// Reports to whoever lacks the newest report; true when nobody does any more.
+    /// Sends the current report number to every witness that lacks it. `delivered` tracks the
+    /// number that each has received. Returns whether all are up to date.
     pub(super) async fn tell(&self, told: &mut BTreeMap<u64, u64>) -> io::Result<bool> {
         let witnesses = self.witnesses(&self.configured().membership);
         let number = self.disk.report().await?;
@@ -102,7 +113,8 @@ impl Reporter {
         Ok(!witnesses.iter().any(|id| lack(id, told)))
     }
 
-    /// What each of `others` remembers, of those that answer.
+    /// Sends `number` to `others` and returns the responses. Marks this member as outdated if a
+    /// peer has a higher number than the local store.
     async fn exchange(
         &self,
         number: u64,
@@ -120,7 +132,8 @@ impl Reporter {
         Ok(answers)
     }
 
-    /// Whoever is elected all the same, with a copy from when it was alone, ends at once.
+    /// Disables elections on an outdated member. If the member becomes leader anyway, which is
+    /// possible with a copy from when it was the only voter, this raises a fatal error.
     async fn stand_aside(&self) {
         self.raft.runtime_config().elect(false);
         tracing::error!(
@@ -143,7 +156,8 @@ impl Reporter {
         Configured::from(&*configured)
     }
 
-    /// Who remembers what this member reports.
+    /// Returns the peers that store this member's reports, and tells the store whether there are
+    /// any.
     fn witnesses(&self, membership: &Membership) -> BTreeSet<u64> {
         let mut witnesses = membership.voter_ids();
         if witnesses.len() < VOTERS_ENOUGH {

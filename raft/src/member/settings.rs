@@ -1,4 +1,4 @@
-//! What a member is started with. No file is read here.
+//! The parameters of `Member::start`: networking, election timing and the Raft snapshot policy.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,32 +8,33 @@ use crate::network::{Faults, Handler, Joining};
 use crate::pki::Credentials;
 use crate::platform::TcpListener;
 
-/// How this member meets the others.
+/// How this member connects to its peers and serves their requests.
 pub struct Peers {
-    /// Bound by the caller, so that a busy port is the caller's error.
+    /// The caller binds the listener, so that it can report a port conflict itself.
     pub listener: TcpListener,
     pub credentials: Credentials,
-    /// Serves what is not under `/raft/`.
+    /// Handles requests for paths outside `/raft/`.
     pub handler: Handler,
     pub joining: Joining,
-    /// Let a peer without a certificate reach `/join`.
+    /// Allows a peer without a certificate to call `/join`.
     pub anonymous_join: bool,
-    /// Where the others reach this member now; `None`: where the configuration says.
+    /// The address that this member announces to its peers. If `None`, they use the one in the
+    /// membership.
     pub advertised: Option<String>,
-    /// Addresses that override what the configuration says, by member id.
+    /// Peer addresses that override those in the membership, by member ID.
     pub addresses: BTreeMap<u64, String>,
-    /// `None` in production.
+    /// Network fault injection. `None` in production.
     pub faults: Option<Arc<dyn Faults>>,
 }
 
-/// Everything that does not change while the member runs.
+/// Raft settings that are fixed while the member runs.
 #[derive(Debug, Clone)]
 pub struct Settings {
     pub timing: Timing,
     pub images: ImagePolicy,
 }
 
-/// Heartbeat and election times.
+/// The heartbeat interval and the range of the election timeout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timing {
     pub heartbeat_ms: u64,
@@ -42,41 +43,45 @@ pub struct Timing {
 }
 
 impl Timing {
-    /// One rack or zone. A leader whose process ends is replaced within a tenth of a second whatever stands here; one whose
-    /// host lost its power, or froze, within two.
+    /// For one rack or zone. A leader that freezes or loses power is replaced within two seconds. A
+    /// leader whose process exits is replaced within about 100 ms, regardless of these values.
     pub const LAN: Timing = Timing {
         heartbeat_ms: 200,
         election_min_ms: 500,
         election_max_ms: 1_000,
     };
-    /// Several zones: round trips of tens of milliseconds need slack.
+    /// For several zones, with round trips of tens of milliseconds.
     pub const WAN: Timing = Timing {
         heartbeat_ms: 250,
         election_min_ms: 1_000,
         election_max_ms: 2_000,
     };
 
-    /// A follower that takes longer to store an entry is as good as silent.
+    /// Returns the timeout for a replication request. A follower that takes longer to store entries
+    /// counts as unreachable.
     pub(super) fn append_within(&self) -> Duration {
         Duration::from_millis(self.election_min_ms)
     }
 
-    /// The longest a leaderless gap lasts when nothing else fails: a follower's lease of
-    /// `election_max`, a random timeout of up to as much again, and one round of votes.
+    /// Returns the longest time without a leader if nothing else fails: a follower's lease of
+    /// `election_max_ms`, a random timeout of up to the same length, and one round of voting.
     pub fn election_worst(&self) -> Duration {
         Duration::from_millis(self.election_max_ms * 3)
     }
 }
 
-/// When an image of the state is built, and how much log stays behind it.
+/// When to build a Raft snapshot, and how much of the log to keep afterwards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ImagePolicy {
-    /// Build one each so many applied entries.
+    /// Build a snapshot after this many applied entries.
     pub entries: u64,
-    /// Or each so many bytes of log; more, where the image itself is large.
+    /// Also build one after this many bytes of log. A large snapshot raises this threshold.
     pub log_bytes: u64,
-    /// Entries kept behind an image. A transfer does not hold back purging, but the next image is built minutes later at the
-    /// earliest, or after very many entries: what arrives while one is on its way is still there when it has landed.
+    /// The number of entries to keep that the snapshot already includes.
+    ///
+    /// Sending a snapshot does not delay purging. However, the next snapshot is minutes or very
+    /// many entries away, so entries appended during a transfer are still in the log when it
+    /// finishes.
     pub keep: u64,
 }
 

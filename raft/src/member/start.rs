@@ -1,4 +1,5 @@
-//! Starting a member: settings are checked, the state restored, the core and the listener set going.
+//! Member startup: validates the settings, restores the application's state, and starts the Raft
+//! core, the listener and the background tasks.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -19,16 +20,18 @@ use crate::store::Store;
 use crate::types::Raft;
 use crate::view::Participation;
 
-/// An image travels in chunks. Each of them, and the installation at the end, may take three quarters of this.
+/// openraft's snapshot timeout. Each chunk, and the final installation, may take three quarters of
+/// it.
 const IMAGE_TIMEOUT_MS: u64 = 40_000;
-/// Entries in one replication request; bytes are bounded by the log reader.
+/// The maximum number of entries in a replication request. The log reader limits their total size.
 const REPLICATED_ENTRIES_MAX: u64 = 512;
-/// Delays between attempts to reach a member that does not answer: short at first, because a restarted
-/// member is back within a second.
+/// The delays between attempts to contact an unreachable member. They start short, because a
+/// restarted member is back within a second.
 const BACKOFF: &str = "50ms 100ms 200ms ...1s";
 
 impl Member {
-    /// Starts the member on an opened store. Its id and cluster are the store's identity.
+    /// Starts a member on an open store. The member ID and the cluster name come from the store's
+    /// identity.
     pub async fn start(
         settings: Settings,
         store: Store,
@@ -100,7 +103,8 @@ impl Member {
         })))
     }
 
-    /// Forms a cluster of this one voter. Refused when the store already holds a log.
+    /// Initializes a new cluster with this member as its only voter. Fails if the store already
+    /// contains a log.
     pub async fn init(&self, node: Node) -> Result<(), InitError> {
         let voters = BTreeMap::from([(self.0.id, node)]);
         let formed = self.0.raft.initialize(voters).await;
@@ -111,7 +115,7 @@ impl Member {
     }
 }
 
-/// Restores the state and sets openraft's core going on it.
+/// Restores the application's state and starts openraft on it.
 async fn core(
     config: Config,
     network: &Network,
@@ -129,8 +133,9 @@ async fn core(
         .map_err(|error| fatal(&error))
 }
 
-/// How long a leader without quorum is silent at a time: a follower's lease, its random timeout, and as
-/// long again for the votes (openraft asks for the first two at least).
+/// Returns how long a leader without a quorum pauses its messages, so that the others can elect a
+/// new one. The period covers a follower's lease, its random timeout and one round of voting.
+/// openraft requires at least the first two.
 fn silence_ms(timing: Timing) -> u64 {
     3 * timing.election_max_ms
 }
@@ -143,13 +148,15 @@ fn config(cluster: &str, settings: &Settings) -> Result<Config, StartError> {
         election_timeout_min: timing.election_min_ms,
         election_timeout_max: timing.election_max_ms,
         enable_pre_vote: Some(true),
-        // Not yet: elections are allowed once the others have confirmed that this store lacks nothing (`member::reports`).
+        // `member::reports` enables elections once the peers confirm that this store is not
+        // outdated.
         enable_elect: false,
-        // A restarted leader does not go on in its old term. It has to be elected anew, and the entry that opens the new term
-        // tells how long nothing was committed: that is how a loss of quorum is noticed.
+        // A restarted leader must win a new election instead of resuming its old term. The entry
+        // that opens the new term records how long nothing was committed, which is how the
+        // application detects a past loss of quorum.
         enable_leader_restore: Some(false),
-        // A leader without quorum falls silent for this long at a time, or its heartbeats would keep a
-        // connected majority from electing another.
+        // A leader without a quorum pauses for this long at a time. Otherwise its heartbeats would
+        // keep a connected majority from electing a new leader.
         quorum_loss_probe_interval: Some(silence_ms(*timing)),
         install_snapshot_timeout: IMAGE_TIMEOUT_MS,
         max_payload_entries: REPLICATED_ENTRIES_MAX,

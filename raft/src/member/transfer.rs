@@ -1,5 +1,5 @@
-//! Handing leadership over. openraft cannot abort a handoff once begun, so everything that can be known
-//! before is checked before: the target votes, answers, and has the whole log.
+//! Leadership transfer. openraft cannot abort a transfer once it has started, so this module first
+//! checks that the target is a voter, is reachable and has the whole log.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use super::{FAREWELL_MAX, Member};
 use crate::view::{ConsensusView, Role};
 
 impl Member {
-    /// Hands leadership to `to` and waits for the outcome. Gives the new term.
+    /// Transfers leadership to `to`, waits for the outcome and returns the new term.
     pub async fn transfer_leader(&self, to: u64, timeout: Duration) -> Result<u64, TransferError> {
         let deadline = Instant::now() + timeout;
         let view = self.view();
@@ -34,7 +34,8 @@ impl Member {
         self.wait_outcome(to, term, deadline).await
     }
 
-    /// Waits until the target has every entry and has answered within two heartbeats.
+    /// Waits until the target has every entry and has responded within the last three heartbeat
+    /// intervals.
     async fn wait_ready(&self, to: u64, term: u64, deadline: Instant) -> Result<(), TransferError> {
         let heartbeat = Duration::from_millis(self.0.timing.heartbeat_ms);
         loop {
@@ -48,7 +49,7 @@ impl Member {
             if Instant::now() + heartbeat >= deadline {
                 return Err(TransferError::TargetNotReady(lacking));
             }
-            // Heartbeat ages change without an event.
+            // Poll, because contact ages change without a notification.
             tokio::time::sleep((heartbeat / 4).max(Duration::from_millis(1))).await;
         }
     }
@@ -77,7 +78,8 @@ impl Member {
         }
     }
 
-    /// To whoever has the most of the log; without a candidate, or when it fails, the others elect.
+    /// Transfers leadership to the voter with the longest log. If there is none or the transfer
+    /// fails, the remaining members hold a normal election.
     pub(super) async fn hand_over_before_leaving(&self) {
         let view = self.view();
         if view.role != Role::Leader {
@@ -99,7 +101,7 @@ impl Member {
     }
 }
 
-/// What speaks against handing over to `to` now.
+/// Returns the reason that `to` cannot take over leadership now, if there is one.
 fn lacking(view: &ConsensusView, to: u64, contact_age_max: Duration) -> Option<String> {
     let Some(replication) = view.replication.get(&to) else {
         return Some(format!(

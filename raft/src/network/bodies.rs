@@ -1,5 +1,6 @@
-//! Every body that members send each other under `/raft/`, with a valid one of each. The fuzz net reads these with
-//! the code that serves them; nothing else uses this.
+//! Fuzzing support for the messages under `/raft/`: a decoder for each message type, and valid
+//! samples. The decoders use the same code as the request handlers. Only the fuzz tests use this
+//! module.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -18,10 +19,11 @@ use crate::encoding::{decode, encode};
 use crate::store::{Chunk, Moment};
 use crate::types::{Body, Configured, Covered, Entry, ImageMeta, Position, Record, Types, Vote};
 
-/// Reads a body as its receiver does, into openraft's own type where there is one, and writes it again.
+/// Decodes a message as its receiver would, converts it to openraft's type if there is one, and
+/// encodes it again.
 pub type Again = fn(&[u8]) -> io::Result<Vec<u8>>;
 
-/// How each kind of body is read.
+/// The round-trip function for each message type.
 pub const BODIES: [Again; 13] = [
     vote,
     append,
@@ -38,7 +40,8 @@ pub const BODIES: [Again; 13] = [
     again::<Received>,
 ];
 
-/// Valid bodies, each with its place in [`BODIES`]; the entries carry these payloads.
+/// Returns valid messages, each with its index in `ROUND_TRIPS`. The log entries in them carry
+/// `payloads`.
 pub fn samples(payloads: &[Vec<u8>]) -> io::Result<Vec<(u8, Vec<u8>)>> {
     let vote = Vote::new_committed(3, 1);
     let ballot = || vote.into();
@@ -171,7 +174,7 @@ fn install(body: &[u8]) -> io::Result<Vec<u8>> {
     })
 }
 
-/// An entry, as it also lies in the log.
+/// Round-trips a log entry, which has the same encoding on disk.
 fn record(body: &[u8]) -> io::Result<Vec<u8>> {
     let record: Record = decode("message", body)?;
     encode(&Record::from(Entry::try_from(record)?))

@@ -1,5 +1,5 @@
-//! One connection between two members, or of a host that joins: TLS on TCP, and who is at its other end.
-//! Whether that one may do anything is decided elsewhere.
+//! Establishes TLS connections between members, or from a joining host, and identifies the peer by
+//! its certificate. `server` authorizes the peer's requests.
 
 use std::future::pending;
 use std::io;
@@ -18,11 +18,12 @@ use crate::platform::TcpStream;
 
 pub(super) type Channel = TlsStream<TcpStream>;
 
-/// Connects and shakes hands.
+/// Opens outgoing TLS connections.
 #[derive(Clone)]
 pub(super) struct Connector(TlsConnector);
 
-/// The other end of it. Clones share what it shows and trusts, which may change while it serves.
+/// Accepts incoming TLS connections. Clones share one TLS configuration, which can be replaced
+/// while the listener runs.
 #[derive(Clone)]
 pub(crate) struct Acceptor(watch::Sender<Answering>);
 
@@ -32,19 +33,21 @@ struct Answering {
     callers: Arc<dyn ClientCertVerifier>,
 }
 
-/// Whether whoever called is still trusted.
+/// Watches whether a client's certificate is still trusted after the CAs change.
 pub(super) struct Trust {
     answering: watch::Receiver<Answering>,
     caller: Option<CertificateDer<'static>>,
 }
 
 impl Connector {
-    /// The certificate says who one is.
+    /// `_me` is unused because the certificate carries the identity. Only the plaintext version in
+    /// `plain.rs` needs it.
     pub(super) fn new(_me: Option<Named>, tls: Arc<ClientConfig>) -> Self {
         Self(TlsConnector::from(tls))
     }
 
-    /// Gives who is at the address as well; the certificate's chain is checked, its name is not.
+    /// Connects and returns the server's identity. The certificate chain is verified, but the
+    /// caller must check that the identity is the expected one.
     pub(super) async fn connect(&self, address: &str) -> Result<(Channel, Option<Named>), String> {
         let failed = |error: io::Error| format!("{address}: {error}");
         let stream = TcpStream::connect(address).await.map_err(failed)?;
@@ -68,13 +71,14 @@ impl Acceptor {
         Self(watch::Sender::new(Answering::of(tls)))
     }
 
-    /// Counts for whoever calls from now on, and ends the connections of those who are trusted no longer.
+    /// Uses `tls` for new connections, and closes existing ones whose certificate is no longer
+    /// trusted.
     pub(super) fn renew(&self, tls: &Configurations) {
         self.0.send_replace(Answering::of(tls));
     }
 
-    /// Who the peer is, with its key: `None` for a certificate of another cluster than `cluster` or without a member's
-    /// name.
+    /// Performs the handshake and returns the client's identity. The identity is `None` if the
+    /// certificate names no member or belongs to another cluster.
     pub(super) async fn accept(
         &self,
         stream: TcpStream,
@@ -84,7 +88,7 @@ impl Acceptor {
         let tls = answering.borrow_and_update().tls.clone();
         let stream = tls.accept(stream).await?;
         let (socket, session) = stream.get_ref();
-        // Without it answers of one packet wait for an acknowledgement; a failure costs only time.
+        // Without `TCP_NODELAY`, small responses wait for an ACK. A failure only adds latency.
         let _ = socket.set_nodelay(true);
         let chain = session.peer_certificates();
         let caller = chain.and_then(|chain| chain.first());
@@ -112,8 +116,8 @@ impl Answering {
 }
 
 impl Trust {
-    /// Returns when the caller's certificate is trusted no longer. Without this whoever holds the key of a CA that was
-    /// replaced would stay for as long as it keeps its connection open.
+    /// Completes when the client's certificate is no longer trusted. Without this, the holder of a
+    /// replaced CA's key could keep its access by leaving a connection open.
     pub(super) async fn ended(mut self) {
         while let Some(caller) = &self.caller
             && self.answering.changed().await.is_ok()

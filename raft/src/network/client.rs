@@ -1,5 +1,5 @@
-//! What openraft's core sends to other members. Each call has a time limit: one that hung has frozen the core
-//! before.
+//! Implements openraft's network traits, which send Raft RPCs to other members. Every call has a
+//! timeout, because a hung call can block the Raft core.
 
 use std::future::Future;
 use std::io::{Read, Seek, SeekFrom};
@@ -41,32 +41,35 @@ use crate::platform::off_runtime;
 use crate::store::{Chunk, Disk, HostClock, ImageFile, verify};
 use crate::types::{Covered, Elected, Types, Vote};
 
-/// One request of an image transfer: small enough to hold in memory, large enough to fill a link.
+/// The size of one snapshot chunk: small enough to hold in memory, and large enough to saturate a
+/// link.
 const CHUNK: usize = 1 << 20;
 
 type Answers<'s> = BoxStream<'s, Result<StreamAppendResult<Types>, RPCError<Types>>>;
 
-/// Makes the links; it owns nothing but the shared connections.
+/// The factory for `PeerLink`s, and the state that they share.
 #[derive(Clone)]
 pub(crate) struct Network {
     pub(super) dialer: Arc<Dialer>,
     pub(super) acceptor: Acceptor,
     pub(super) anonymous_join: bool,
-    /// Where this member says that it is reached.
+    /// The address that this member announces to its peers.
     pub(super) advertised: Option<Arc<str>>,
     pub(super) quiet: Arc<Quiet>,
-    /// For the answer to a request with entries. openraft allows a heartbeat's time, in which a follower that is far away
-    /// or has a busy disk never answers: each try would lose its connection, and nothing be committed. The core does not
-    /// wait for these calls.
+    /// The timeout for a replication request.
+    ///
+    /// openraft's own timeout is one heartbeat interval, which a distant follower or one with a
+    /// busy disk can never meet. Every attempt would lose its connection and nothing would commit.
+    /// A longer timeout is safe because the core does not wait for these calls.
     pub(super) append_within: Duration,
     pub(super) matched: Arc<Matched>,
     pub(super) contacts: Arc<Contacts>,
     pub(super) clock: Arc<dyn HostClock>,
-    /// The store is closed when its last user is gone, and the network outlives it.
+    /// A weak reference, because the network outlives the store and must not keep it open.
     pub(super) disk: Weak<Disk>,
 }
 
-/// Calls to one member on one lane.
+/// Sends RPCs to one member over one lane (a connection pool for one kind of traffic).
 pub(crate) struct Link {
     network: Network,
     to: u64,
@@ -212,7 +215,8 @@ impl RaftNetworkV2<Types> for Link {
 }
 
 impl Link {
-    /// The same member, apart from entries and heartbeats.
+    /// Returns a link to the same member on the control lane, so that the call does not wait behind
+    /// entries or heartbeats.
     fn control(&self) -> Link {
         self.network.link(self.to, Lane::Control)
     }
@@ -228,8 +232,12 @@ impl Link {
         }
     }
 
-    /// Keeps from the core that a follower holds less than it acknowledged, and remembers it: then the follower hears
-    /// of it with the next request.
+    /// Tracks what the follower has acknowledged, and detects a follower that has lost acknowledged
+    /// entries.
+    ///
+    /// Such a conflict is reported to openraft as "unreachable" (see `matched`). The follower's
+    /// stored report number is also incremented, so the next request tells the follower that its
+    /// store is outdated.
     fn weigh(&self, asked: &Asked, answer: &AppendAnswer) -> Result<(), RPCError<Types>> {
         let matched = &self.network.matched;
         match answer {
@@ -238,7 +246,8 @@ impl Link {
                 matched.note(self.to, asked.term, upto.map(|at| at.index));
             }
             AppendAnswer::Conflict if asked.previous <= matched.of(self.to, asked.term) => {
-                // Else it acknowledged more while this answer was on its way, which is no wonder.
+                // Otherwise the follower acknowledged these entries while this response was in
+                // flight, which is normal.
                 if asked.previous <= asked.matched {
                     let heard = self
                         .network
@@ -255,8 +264,9 @@ impl Link {
         Ok(())
     }
 
+    /// Stores the peer's report number (see `store::reports`).
     fn remember(&self, report: u64) {
-        // A store that fails ends the process by itself.
+        // A store error is already handled as a fatal error.
         let _ = self
             .network
             .disk
@@ -288,7 +298,7 @@ impl Link {
             })
     }
 
-    /// Posts one message and reads the answer, which is an error unless its status is 200.
+    /// Posts a message and decodes the response. Any status other than 200 is an error.
     pub(super) async fn post<A: DeserializeOwned>(
         &self,
         kind: Kind,
@@ -316,13 +326,15 @@ impl Link {
                 Err(CallError::NotSent(format!("{status} on {path}: {reason}")))
             }
         });
-        // Who was removed while it was away learns it by such a refusal alone.
+        // Record rejections too. They are the only way for a member to learn that it was removed
+        // while offline.
         contacts.note(self.to, answered.as_ref().err().map(|error| error as _));
         let answer = answered?;
         decode(path, answer.body()).map_err(|error| CallError::NoAnswer(error.to_string()))
     }
 
-    /// Sends what the receiver does not have of the image yet, then has it installed.
+    /// Sends the part of the snapshot that the receiver is missing, then asks the receiver to
+    /// install it.
     async fn send_image(
         &self,
         vote: Vote,
@@ -333,7 +345,7 @@ impl Link {
         let ImageFile { bytes, sha256, .. } = image;
         let mut sent = None;
         let mut received = 0;
-        // The first chunk is empty: it asks how much is there from an earlier attempt.
+        // The first chunk is empty. Its response says where to resume an earlier attempt.
         while sent.is_none() || received < bytes {
             let data = match sent {
                 None => Vec::new(),
@@ -394,13 +406,13 @@ impl Link {
     }
 }
 
-/// What an append rested on when it was sent.
+/// The state of a replication request at the time that it was sent.
 struct Asked {
     term: u64,
     previous: Option<u64>,
-    /// Up to here the follower holds the log if it agrees.
+    /// The index up to which the follower's log matches if the request succeeds.
     last: Option<u64>,
-    /// What it had acknowledged before.
+    /// The highest index that the follower had acknowledged before this request.
     matched: Option<u64>,
 }
 
@@ -421,7 +433,8 @@ async fn read_chunk(image: &ImageFile, offset: u64) -> std::io::Result<Vec<u8>> 
     read.await.map_err(std::io::Error::other)?
 }
 
-/// The file may have given way to a newer image; openraft asks for the current one again.
+/// A newer snapshot may have replaced the file. After this error, openraft retries with the current
+/// snapshot.
 fn unreadable(error: std::io::Error) -> RPCError<Types> {
     RPCError::Network(NetworkError::new(&error))
 }

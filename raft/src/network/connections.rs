@@ -1,5 +1,8 @@
-//! Connections to other members, kept and used again. A handshake is not part of any request's deadline:
-//! heartbeats have a few tens of milliseconds, and one that was cut off at each deadline would never end.
+//! The pool of outgoing connections to other members, and the table of their addresses.
+//!
+//! Connection attempts run in their own tasks and outlive the request that started them. A
+//! heartbeat times out after tens of milliseconds, so a handshake that was cancelled with its
+//! request might never complete.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -21,14 +24,17 @@ use crate::pki::Named;
 use crate::platform::TcpStream;
 use crate::types::Configured;
 
-/// Connections kept per member and lane.
+/// The maximum number of idle connections per member and lane.
 const KEPT_MAX: usize = 8;
 const CONNECT_MAX: Duration = Duration::from_secs(5);
-/// A host that is off says nothing.
+/// How long to wait for "connection refused". A host that is powered off never responds.
 const REFUSED_WITHIN: Duration = Duration::from_millis(100);
 
-/// What shares connections. Heartbeats must not wait behind entries, nor entries behind images. A connection is served
-/// by the runtime that made it, so what clients ask for (reads and the product's requests) has its own.
+/// A class of traffic with its own connections, so that heartbeats do not wait behind entries, or
+/// entries behind snapshots.
+///
+/// A connection is driven by the runtime that opened it. Traffic on behalf of clients (reads and
+/// application requests) therefore has its own lanes too.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Lane {
     Control,
@@ -51,27 +57,33 @@ pub(super) struct Connections {
     slots: Mutex<BTreeMap<(u64, Lane), Slot>>,
 }
 
-/// Each holds one member's credentials. Whatever was made with one, or is being made, holds it.
+/// The connectors for the current and the previous credentials. Every connection and connection
+/// attempt holds its connector, so a previous one stays alive exactly as long as it is in use.
 struct Connectors {
     now: Arc<Connector>,
     former: Vec<Weak<Connector>>,
 }
 
+/// The known peer addresses. `overrides` take precedence over `announced`, and those over
+/// `from_membership`.
 #[derive(Default)]
 struct Addresses {
     fixed: BTreeMap<u64, String>,
-    /// What a member itself says since it moved: its configuration can only follow once it is reached.
+    /// Addresses announced by members that moved. They are needed because the membership can be
+    /// updated only after the member is reachable again.
     told: BTreeMap<u64, String>,
-    /// From configurations, and the place in the log of the newest of them.
+    /// Addresses from the membership, and the term and index of the newest membership seen.
     learned: BTreeMap<u64, String>,
     learned_at: Option<(u64, u64)>,
-    /// SHA-256 of members' public keys, from the same.
+    /// The SHA-256 of each member's public key, also from the membership.
     keys: BTreeMap<u64, [u8; 32]>,
 }
 
 impl Addresses {
-    /// Gives who is reached elsewhere by it. A member that was away hears of newer configurations than its own, which
-    /// must not take them back.
+    /// Updates the table from a membership and returns the members whose address changed.
+    ///
+    /// An older membership is ignored. A member that was offline receives newer memberships from
+    /// its peers, and its own stale one must not overwrite them.
     fn learn(&mut self, configured: &Configured) -> Vec<u64> {
         let at = configured.at.map(|at| (at.term, at.index));
         if at < self.learned_at {
@@ -102,10 +114,12 @@ impl Addresses {
 #[derive(Default)]
 struct Slot {
     kept: Vec<Connection>,
-    /// The attempt that is going on; everybody who needs a connection waits for it.
+    /// The connection attempt in progress. All callers that need a connection wait for the same
+    /// one.
     connecting: Option<watch::Receiver<Attempt>>,
 }
 
+/// The outcome of a connection attempt, or `None` while it is in progress.
 type Attempt = Option<Result<(), String>>;
 
 impl Connections {
@@ -124,7 +138,7 @@ impl Connections {
         }
     }
 
-    /// Connects with other credentials from now on.
+    /// Uses new credentials for all future connections.
     pub(super) fn renew(&self, tls: Arc<ClientConfig>) {
         let new = Arc::new(Connector::new(Some(self.me.clone()), tls));
         let mut connectors = self.connectors();
@@ -132,7 +146,8 @@ impl Connections {
         connectors.former.push(Arc::downgrade(&former));
     }
 
-    /// Closes idle connections of former credentials, unless a new one is on its way; true once none is left.
+    /// Closes idle connections that use old credentials, unless a replacement is still being
+    /// opened. Returns whether none remain.
     pub(super) fn is_renewed(&self) -> bool {
         let now = self.connectors().now.clone();
         let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
@@ -155,21 +170,24 @@ impl Connections {
         self.me.member
     }
 
-    /// Remembers where members are reached, unless the caller of the crate has said so itself.
+    /// Updates the peers' addresses from a membership and drops the connections to those that
+    /// moved. Configured overrides still take precedence.
     pub(super) fn learn(&self, configured: &Configured) {
         let moved = self.addresses().learn(configured);
         moved.into_iter().for_each(|id| self.forget(id));
     }
 
-    /// The core calls a member before it has told of the configuration that names it.
+    /// Sets an address if none is known. openraft can call a new member before its metrics show the
+    /// membership that contains it.
     pub(super) fn expect(&self, id: u64, address: &str) {
         let mut addresses = self.addresses();
         let learned = addresses.learned.entry(id);
         learned.or_insert_with(|| address.to_owned());
     }
 
-    /// A member says where it is reached now, or another one says so (`own` is false), which counts until it speaks
-    /// itself. Who answers there is known by its certificate.
+    /// Records an announced address. A relayed announcement (`first_hand` is false) never replaces
+    /// an earlier announcement. A wrong address cannot be used for impersonation, because the
+    /// peer's certificate is verified on connect.
     pub(super) fn hear(&self, id: u64, address: &str, own: bool) {
         let known = self.address(id);
         if id == self.me.member || known.as_deref() == Some(address) {
@@ -185,7 +203,7 @@ impl Connections {
         self.forget(id);
     }
 
-    /// Members of whom it was heard that they have moved.
+    /// Returns the announced addresses that the membership has not superseded yet.
     pub(super) fn moved(&self) -> BTreeMap<u64, String> {
         let addresses = self.addresses();
         addresses.told.clone()
@@ -202,8 +220,9 @@ impl Connections {
         slots.retain(|(to, _), _| *to != id);
     }
 
-    /// A connection that was kept. One of former credentials serves until there is a new one, which is made meanwhile:
-    /// a heartbeat must not wait for a handshake.
+    /// Takes an idle connection from the pool. A connection with old credentials is still returned
+    /// while its replacement is opened in the background, because a heartbeat must not wait for a
+    /// handshake.
     pub(super) fn kept(self: &Arc<Self>, to: u64, lane: Lane) -> Option<Connection> {
         let now = self.connectors().now.clone();
         let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
@@ -219,6 +238,8 @@ impl Connections {
         Some(kept)
     }
 
+    /// Returns a connection to the pool. Drops it if the pool is full, or if it uses old
+    /// credentials and has been replaced.
     pub(super) fn keep(&self, to: u64, lane: Lane, connection: Connection) {
         let now = self.connectors().now.clone();
         let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
@@ -230,7 +251,8 @@ impl Connections {
         }
     }
 
-    /// Waits until an attempt has ended well; then there is one more to be had with [`Self::kept`].
+    /// Waits for a connection attempt. On success, the new connection is available from
+    /// `take_idle`.
     pub(super) async fn connect(self: &Arc<Self>, to: u64, lane: Lane) -> Result<(), CallError> {
         let address = self.address(to).ok_or(CallError::NoAddress)?;
         let mut attempt = self.attempt(to, lane, address);
@@ -243,7 +265,7 @@ impl Connections {
         outcome.unwrap_or(Ok(())).map_err(CallError::NotSent)
     }
 
-    /// The attempt that is going on, or a new one.
+    /// Returns the connection attempt in progress, or starts one.
     fn attempt(self: &Arc<Self>, to: u64, lane: Lane, address: String) -> watch::Receiver<Attempt> {
         let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
         let slot = slots.entry((to, lane)).or_default();
@@ -256,7 +278,7 @@ impl Connections {
         tokio::spawn(async move {
             let outcome = connections.dial(to, &address).await;
             let outcome = connections.end_attempt(to, lane, &address, outcome);
-            // Nobody waits any more: the connection is kept all the same.
+            // The connection stays in the pool even if all waiters have timed out.
             let _ = ended.send(Some(outcome));
         });
         attempt
@@ -301,7 +323,8 @@ impl Connections {
         .await
     }
 
-    /// Whether nobody listens where member `to` is reached, as its host's kernel says at once of a process that has ended.
+    /// Returns whether connections to member `to` are refused. A running host refuses them
+    /// immediately once the process has exited.
     pub(super) async fn is_refused(&self, to: u64) -> bool {
         let Some(address) = self.address(to) else {
             return false;
@@ -322,11 +345,12 @@ impl Connection {
     }
 }
 
-/// Begins HTTP/1.1 on a stream.
+/// Performs the HTTP/1.1 client handshake on `stream`.
 pub(super) async fn speak(stream: Channel) -> Result<SendRequest<Full<Bytes>>, String> {
     let begun = handshake(TokioIo::new(stream)).await;
     let (sender, connection) = begun.map_err(|error| error.to_string())?;
-    // Ends when the sender is dropped or the peer closes; either side of it has the error that matters.
+    // The task exits when the sender is dropped or the peer closes. Errors surface through the
+    // sender.
     tokio::spawn(connection);
     Ok(sender)
 }

@@ -1,5 +1,5 @@
-//! Says once that a member is not reached any more, and once that it is again. Consensus tries twenty times a second,
-//! and what it says of each try is kept out of the log.
+//! Logs one message when a peer becomes unreachable and one when it recovers. openraft retries up
+//! to twenty times a second, so its own message for each attempt is filtered out of the log.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -8,10 +8,11 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// A restarted member is back within this, and a busy one answers.
+/// How long requests must fail before a peer counts as unreachable. A restarted or busy member
+/// responds within this time.
 const LOST_AFTER: Duration = Duration::from_secs(2);
 
-/// Members whose newest request had no answer.
+/// The peers whose latest request failed.
 #[derive(Debug, Default)]
 pub(super) struct Contacts(Mutex<BTreeMap<u64, Silence>>);
 
@@ -29,7 +30,7 @@ enum Change {
 }
 
 impl Contacts {
-    /// `error`: why a request had no answer.
+    /// Records the outcome of a request to `member`. `error` is `None` on success.
     pub(super) fn note(&self, member: u64, error: Option<&dyn fmt::Display>) {
         let why = error.map(ToString::to_string);
         match (self.change(member, why), error) {
@@ -41,7 +42,7 @@ impl Contacts {
         }
     }
 
-    /// Why the member that is lost for longest gave no answer last.
+    /// Returns the latest error for the peer that has been unreachable the longest.
     pub(super) fn reason(&self) -> Option<String> {
         let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let lost = all.values().filter(|silence| silence.is_told);

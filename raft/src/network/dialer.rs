@@ -1,5 +1,5 @@
-//! Requests to other members: HTTP/1.1, one request on a connection at a time. Every call ends by its
-//! deadline. What is asked is not decided here.
+//! Sends HTTP/1.1 requests to other members over pooled connections, with one request per
+//! connection at a time. It enforces each call's timeout and applies injected faults in tests.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -19,13 +19,14 @@ use super::faults::{Faults, Kind, Verdict};
 use crate::pki::Named;
 use crate::types::Configured;
 
-/// An answer larger than this is refused, not read.
+/// The response size limit.
 const ANSWER_MAX: usize = 32 << 20;
-/// A late copy on a test's network does not wait for ever for its member.
+/// The timeout for a delayed or duplicated request under fault injection.
 const COPY_MAX: Duration = Duration::from_secs(5);
-/// Shorter than a candidate waits for a vote.
+/// The timeout for connecting back to a candidate. It is shorter than the candidate's timeout for
+/// the vote.
 const CALL_BACK_MAX: Duration = Duration::from_millis(100);
-/// After this the answer to a heartbeat will not come.
+/// How long to keep waiting for a heartbeat's response after the caller has timed out.
 const LATE_MAX: Duration = Duration::from_secs(5);
 
 pub(crate) struct Dialer {
@@ -33,15 +34,15 @@ pub(crate) struct Dialer {
     faults: Option<Arc<dyn Faults>>,
 }
 
-/// Why a call gave no answer.
+/// Why a call returned no response.
 #[derive(Debug)]
 pub(super) enum CallError {
     NoAddress,
-    /// Certainly not sent.
+    /// The request was not sent.
     NotSent(String),
-    /// Perhaps sent.
+    /// The request may have been sent.
     NoAnswer(String),
-    /// The deadline passed; perhaps sent.
+    /// The call timed out, and the request may have been sent.
     TimedOut,
 }
 
@@ -86,7 +87,8 @@ impl Dialer {
         self.connections.moved()
     }
 
-    /// Makes a connection to member `to`, or finds one. An attempt that takes longer goes on for the next question.
+    /// Returns whether a connection to member `to` exists or can be opened quickly. A slower
+    /// attempt continues in the background, so that the next call can succeed.
     pub(super) async fn reaches(&self, to: u64) -> bool {
         let connections = &self.connections;
         if let Some(kept) = connections.kept(to, Lane::Control) {
@@ -101,7 +103,7 @@ impl Dialer {
         self.connections.is_refused(to).await
     }
 
-    /// Sends a request to member `to` and reads the whole answer, within `within`.
+    /// Sends a request to member `to` and reads the whole response, with a timeout of `within`.
     pub(super) async fn call(
         &self,
         to: u64,
@@ -153,7 +155,7 @@ impl Dialer {
                 Ok(())
             }
             Verdict::Drop => {
-                // Lost on its way: the sender cannot know.
+                // The sender cannot tell that the message was lost.
                 sent.store(true, Ordering::Relaxed);
                 pending().await
             }
@@ -171,7 +173,7 @@ impl Dialer {
         }
     }
 
-    /// A copy that comes when nobody waits for its answer.
+    /// Sends a copy of the request after a delay and discards the response.
     fn send_later(&self, to: u64, copy: Option<(Lane, &Request<Bytes>)>, by: Duration) {
         let Some((lane, request)) = copy else {
             return;
@@ -180,14 +182,15 @@ impl Dialer {
         tokio::spawn(async move {
             sleep(by).await;
             let sent = AtomicBool::new(false);
-            // What comes of it is nobody's to know.
             let _ = timeout(COPY_MAX, exchange(&connections, to, lane, request, &sent)).await;
         });
     }
 }
 
-/// An exchange that goes on when nobody waits for it any more. A connection is lost with an answer that is not read,
-/// and a busy host would get busier by a handshake for each heartbeat that it answers late.
+/// Sends a heartbeat in a task that continues after the caller times out.
+///
+/// Abandoning a response closes its connection. Every late heartbeat would then cost a new
+/// handshake and add load to a host that is already busy.
 async fn late_or_not(
     connections: Arc<Connections>,
     to: u64,
@@ -211,8 +214,8 @@ async fn exchange(
     sent: &AtomicBool,
 ) -> Result<Response<Bytes>, CallError> {
     let mut request = request.map(Full::new);
-    // A kept connection may have been closed by the other end meanwhile; then the request comes
-    // back unsent and goes out on the next. A peer that closes fresh ones is bounded by the deadline.
+    // The peer may have closed an idle connection. hyper then returns the request unsent, and the
+    // loop retries it on another connection. The caller's timeout bounds the retries.
     loop {
         let Some(mut connection) = connections.kept(to, lane) else {
             connections.connect(to, lane).await?;

@@ -1,15 +1,15 @@
-//! A bad network on demand, for tests in one process. Production has none of it.
+//! Network fault injection for in-process tests. Production members run without it.
 
 use std::time::Duration;
 
-/// Stands in for a bad network.
+/// Decides what happens to each message between two members.
 pub trait Faults: Send + Sync + 'static {
-    /// Asked before each request leaves, and, as [`Kind::Answer`] with the ends exchanged, before its
-    /// answer is used.
+    /// Called before each request is sent. Called again before the response is delivered, with
+    /// `MessageKind::Response` and with `from` and `to` swapped.
     fn before(&self, from: u64, to: u64, kind: Kind) -> Verdict;
 }
 
-/// What is on its way.
+/// The type of a message between members.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     Vote,
@@ -20,22 +20,24 @@ pub enum Kind {
     TransferLeader,
     ReadIndex,
     Report,
+    /// A request to one of the application's routes.
     Product,
-    /// The answer to any of them.
+    /// The response to any request.
     Answer,
 }
 
+/// The fault to apply to one message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
     Pass,
-    /// Fails at once, like a closed port.
+    /// Fails immediately, like a closed port.
     Refuse,
-    /// Is never answered: fails at its deadline.
+    /// Loses the message, so that the call times out.
     Drop,
     Delay(Duration),
-    /// Passes, and a copy of it arrives this much later. An answer only passes.
+    /// Delivers the request, and a duplicate after this delay. A response is delivered only once.
     Twice(Duration),
-    /// Arrives this much later, after what was sent behind it; its sender hears no answer. An answer is
+    /// Delivers the request out of order after this delay, and the call times out. A response is
     /// dropped.
     Late(Duration),
 }

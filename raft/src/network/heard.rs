@@ -1,5 +1,8 @@
-//! When a leader was heard last, and how long its pauses are: on a busy host, or from one, heartbeats come late, and
-//! whoever took every late one for a dead leader would elect without end.
+//! Tracks a follower's contact with the leader, and derives the adaptive election timeout from it.
+//!
+//! Heartbeats arrive late when either host is busy. A follower that treated every late heartbeat as
+//! a leader failure would cause endless elections, so the timeout grows with the recent gaps
+//! between the leader's messages.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -9,13 +12,14 @@ use tokio::time::Instant;
 
 use crate::types::Ballot;
 
-/// A pause of so many times the longest of late is no pause of a living leader.
+/// The election timeout is this multiple of the longest recent gap.
 const LONGEST_TIMES: u32 = 3;
-/// The longest pause of this and the window before it counts.
+/// A gap counts as recent during its own window and the next one.
 const WINDOW: Duration = Duration::from_secs(60);
-/// Quorum must not be called lost while nobody has even tried to elect.
+/// Caps the timeout, so that members attempt an election before the quorum is reported as lost.
 const PATIENCE_MAX: Duration = Duration::from_secs(3);
 
+/// The contact state, shared between the request handlers and the election timer.
 #[derive(Clone, Default)]
 pub(crate) struct Heard {
     voice: Arc<Mutex<Option<Voice>>>,
@@ -25,15 +29,17 @@ pub(crate) struct Heard {
 struct Voice {
     leader: Ballot,
     at: Instant,
-    /// Nobody listens any more where it did.
+    /// The leader's process has exited: its port refuses connections.
     gone: bool,
-    /// Pauses between two words of this leader, in the window before and in this one.
+    /// The longest gaps between this leader's messages, in the previous window and in the current
+    /// one.
     longest_before: Duration,
     longest: Duration,
     since: Instant,
 }
 
 impl Heard {
+    /// Records a message from `leader`.
     pub(super) fn mark(&self, leader: Ballot) {
         self.mark_at(leader, Instant::now());
     }
@@ -42,7 +48,7 @@ impl Heard {
         let mut voice = self.voice();
         match &mut *voice {
             Some(voice) if voice.leader == leader => voice.again(now),
-            // How long nobody led says nothing about who leads now.
+            // Start over for a new leader. The time without a leader is not one of its gaps.
             _ => {
                 *voice = Some(Voice {
                     leader,
@@ -56,28 +62,31 @@ impl Heard {
         }
     }
 
+    /// Returns the time since the last message from a leader.
     pub(crate) fn age(&self) -> Option<Duration> {
         self.voice().as_ref().map(|voice| voice.at.elapsed())
     }
 
-    /// Whoever was heard as leader last.
+    /// Returns the vote of the last leader that sent a message.
     pub(crate) fn leader(&self) -> Option<Ballot> {
         self.voice().as_ref().map(|voice| voice.leader)
     }
 
-    /// A connection from that member has ended.
+    /// Called when a connection from `member` closes.
     pub(super) fn ended(&self, member: u64) {
         if self.leader().is_some_and(|leader| leader.node == member) {
             self.hung_up.notify_one();
         }
     }
 
-    /// Waits until a connection from the leader ends. It may have others, and may make new ones.
+    /// Waits until a connection from the leader closes. The leader may still have other connections
+    /// or open new ones.
     pub(crate) async fn hung_up(&self) {
         self.hung_up.notified().await;
     }
 
-    /// The process that led has ended. False when that was known, or somebody else leads.
+    /// Records that the leader's process has exited. Returns false if that was already recorded or
+    /// the leader has changed.
     pub(crate) fn lose(&self, leader: Ballot) -> bool {
         let mut voice = self.voice();
         let voice = voice.as_mut().filter(|voice| voice.leader == leader);
@@ -88,8 +97,8 @@ impl Heard {
         self.voice.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// How long a silence means nothing yet; `lease` at least, on a host and a network that are never late. Nothing is
-    /// to be waited for from a leader whose process has ended.
+    /// Returns how long to wait after the leader's last message before allowing an election. The
+    /// result is at least `lease`, except that it is zero once the leader's process has exited.
     pub(crate) fn patience(&self, lease: Duration) -> Duration {
         let voice = self.voice();
         if voice.as_ref().is_some_and(|voice| voice.gone) {
@@ -121,7 +130,8 @@ mod tests {
 
     const LEASE: Duration = Duration::from_millis(300);
 
-    /// Hears the leader of `term` each so many milliseconds, `times` times, and gives the patience after it.
+    /// Records `times` messages from the leader of `term`, `every_ms` apart, and returns the
+    /// resulting election timeout.
     fn hears(heard: &Heard, now: &mut Instant, term: u64, every_ms: u64, times: u64) -> Duration {
         let leader = Ballot {
             term,
@@ -156,7 +166,7 @@ mod tests {
         assert_eq!(heard.patience(LEASE), Duration::ZERO);
         assert_eq!(hears(&heard, &mut now, 1, 50, 1), LEASE);
         assert_eq!(hears(&heard, &mut now, 2, 50, 1), LEASE);
-        assert!(!heard.lose(leader), "another leads");
+        assert!(!heard.lose(leader), "the leader has changed");
     }
 
     #[test]

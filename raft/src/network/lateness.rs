@@ -1,14 +1,20 @@
-//! How late a leader's entries arrive, by two boot clocks that nobody ever set to each other: a member that froze finds,
-//! when it wakes, what lay in its connections, and would take an outage's old entries for new ones. It only reckons;
-//! what follows from lateness is decided elsewhere.
+//! Estimates how long a leader's request was delayed, without synchronized clocks.
+//!
+//! A member that was frozen reads the requests queued in its sockets when it resumes. Without this
+//! estimate it would treat those old entries as new and underestimate the outage. The store
+//! subtracts the delay from the append time that it records.
+//!
+//! The delay is the difference between the two hosts' boot clocks, minus the smallest difference
+//! seen recently.
 
 use crate::store::Moment;
 
-/// What arrived within the last one or two of these says how long the way usually takes. Short, since two clocks drift
-/// apart; a gap is judged by what came before it.
+/// The baseline comes from the last one or two windows of this length. Windows are short because
+/// the clocks drift apart. They advance only when a request arrives, so the first request after a
+/// gap is compared with those before the gap.
 const WINDOW_MS: u64 = 30_000;
 
-/// Of one sender at a time: entries come from one leader.
+/// Tracks one sender at a time, because entries come from a single leader.
 #[derive(Debug, Default)]
 pub(super) struct Lateness(Option<Sender>);
 
@@ -16,15 +22,16 @@ pub(super) struct Lateness(Option<Sender>);
 struct Sender {
     member: u64,
     boots: [String; 2],
-    /// Arrival less sending, at its quickest, in the window before and in this one: the clocks' difference and the
-    /// shortest way.
+    /// The smallest arrival time minus send time, in the previous window and in the current one. It
+    /// is the clock offset plus the minimum transit time.
     quickest_before_ms: i128,
     quickest_ms: i128,
     since_ms: u64,
 }
 
 impl Lateness {
-    /// How much later than the quickest this arrives; 0 for the first from a sender, or from its new boot.
+    /// Records a request and returns its delay in milliseconds relative to the baseline. Returns 0
+    /// for the first request from a sender, or after a reboot.
     pub(super) fn of(&mut self, member: u64, sent: &Stamp, arrived: &Moment) -> u64 {
         let took_ms = i128::from(arrived.boottime_ms) - i128::from(sent.boottime_ms);
         let boots = [sent.boot_id.clone(), arrived.boot_id.clone()];
@@ -57,7 +64,7 @@ impl Sender {
     }
 }
 
-/// When a request was sent, by its sender's boot clock.
+/// The time at which a request was sent, on the sender's boot clock.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(super) struct Stamp {
     boot_id: String,

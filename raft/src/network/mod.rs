@@ -1,4 +1,13 @@
-//! Members talk HTTP/1.1 over mutual TLS. This file holds what callers see of it; no route is decided here.
+//! The transport between members: HTTP/1.1 over mutual TLS.
+//!
+//! Each member has one listener. `server` authorizes each request, passes paths under `/raft/` to
+//! `routes` and passes all other paths to the application's `Handler`. `wire` defines the Raft
+//! messages.
+//!
+//! Outgoing requests come from openraft through `client`, or from the application through
+//! `PeerClient`. Both use `dialer`, which takes connections from the pool in `connections`. The
+//! pool has a separate *lane* for each kind of traffic, so that a large request cannot delay a
+//! heartbeat.
 
 #[doc(hidden)]
 pub mod bodies;
@@ -48,27 +57,27 @@ use crate::types::{Configured, Raft};
 
 pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// The body of an answer; `http_body_util::Full` and axum's body both box into it.
+/// A response body. Both `http_body_util::Full` and axum's body can be boxed into it.
 pub type Body = BoxBody<Bytes, Box<dyn std::error::Error + Send + Sync>>;
 
-/// Serves every path of the member listener that is not under `/raft/`.
+/// The application's handler for all paths outside `/raft/`.
 pub type Handler = Arc<
     dyn Fn(PeerIdentity, http::Request<Incoming>) -> BoxFuture<http::Response<Body>> + Send + Sync,
 >;
 
-/// Says whether a member id that is in no configuration yet may reach the product's peer routes.
+/// Decides whether a member that is not in the membership yet may call the application's routes.
 pub type Joining = Arc<dyn Fn(u64) -> bool + Send + Sync>;
 
-/// Who is at the other end of a connection, by its certificate.
+/// The identity of a connected peer, taken from its certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PeerIdentity {
-    /// No certificate. Such a peer reaches `/join` and nothing else.
+    /// The peer has no certificate and may only call `/join`.
     Anonymous,
-    /// A certificate of this cluster for this member id.
+    /// The peer has a certificate for this cluster and this member ID.
     Member(u64),
 }
 
-/// Who a connection's other end is, and the SHA-256 of its public key.
+/// A peer's identity and the SHA-256 of its public key.
 type Shown = (PeerIdentity, Option<[u8; 32]>);
 
 impl fmt::Display for PeerIdentity {
@@ -80,7 +89,7 @@ impl fmt::Display for PeerIdentity {
     }
 }
 
-/// The network of one member, before its listener opens.
+/// The outgoing and incoming halves of a member's transport, before the listener starts.
 pub(crate) struct Ends {
     pub(crate) network: Network,
     pub(crate) acceptor: Acceptor,
@@ -134,7 +143,8 @@ impl Doors {
 }
 
 impl Network {
-    /// Holds entries back while the core holds heartbeats back.
+    /// Makes replication pause whenever a leader without a quorum pauses its heartbeats. See
+    /// `quiet`.
     pub(crate) fn follow(&self, raft: &Raft, lease: Duration, phase: Duration) {
         self.quiet.follow(raft.metrics(), lease, phase);
     }
@@ -145,8 +155,8 @@ impl Network {
         }
     }
 
-    /// Shows and trusts these from now on. Connections that were made before are replaced as they are used, or with
-    /// [`Network::is_renewed`].
+    /// Switches to new credentials. Existing outgoing connections are replaced as they are used, or
+    /// closed by `is_renewed`.
     pub(crate) fn renew(&self, credentials: &Credentials) -> Result<(), pki::Error> {
         let tls = tls::configurations(credentials, self.anonymous_join)?;
         self.acceptor.renew(&tls);
@@ -154,36 +164,38 @@ impl Network {
         Ok(())
     }
 
-    /// Closes connections to others that were made with former credentials and are idle; true once none is left.
+    /// Closes idle outgoing connections that use old credentials, and returns whether none remain.
     pub(crate) fn is_renewed(&self) -> bool {
         self.dialer.is_renewed()
     }
 
+    /// Updates the peers' addresses and keys from a membership.
     pub(crate) fn learn(&self, configured: &Configured) {
         self.dialer.learn(configured);
     }
 
-    /// `own`: the member's own word.
+    /// Records an announced address. `own` is true if member `id` announced it itself.
     pub(crate) fn hear(&self, id: u64, address: &str, own: bool) {
         self.dialer.hear(id, address, own);
     }
 
-    /// Whether member `to` answers at the address at which others look for it.
+    /// Returns whether member `to` accepts a connection at its known address.
     pub(crate) async fn reaches(&self, to: u64) -> bool {
         self.dialer.reaches(to).await
     }
 
-    /// Why a member that is lost gave no answer.
+    /// Returns the latest error for the peer that has been unreachable the longest.
     pub(crate) fn lost(&self) -> Option<String> {
         self.contacts.reason()
     }
 
-    /// Whether the process of member `to` has ended, as far as its host says so.
+    /// Returns whether the host of member `to` refuses connections, which indicates that its
+    /// process has exited.
     pub(crate) async fn is_refused(&self, to: u64) -> bool {
         self.dialer.is_refused(to).await
     }
 
-    /// Asks member `leader` for a linearizable read point; `None` when it gave no answer in time.
+    /// Requests a read index from `leader`. Returns `None` if the request fails or times out.
     pub(crate) async fn read_index(
         &self,
         leader: u64,
@@ -196,7 +208,8 @@ impl Network {
         asked.await.ok()
     }
 
-    /// Tells member `to` this one's report, and asks what it remembers; `None` when it gave no answer in time.
+    /// Sends this member's report number (see `store::reports`) and known address changes to `to`.
+    /// Returns `None` if the request fails or times out.
     pub(crate) async fn report(
         &self,
         to: u64,

@@ -1,4 +1,5 @@
-//! Calls of the product's own routes, by members and by a host that joins. No route is known here.
+//! Clients for the application's own routes on the peer listener: one for members, and one for a
+//! host that is joining.
 
 use std::fmt;
 use std::sync::Arc;
@@ -16,18 +17,20 @@ use super::faults::Kind;
 use super::tls;
 use crate::pki;
 
-/// A member answers a join request in a few kilobytes.
+/// The size limit for a join response, which is normally a few kilobytes.
 const JOIN_ANSWER_MAX: usize = 1 << 20;
 
-/// Calls the product's routes of other members, on connections apart from Raft's.
+/// Calls the application's routes on other members. It does not share connections with Raft
+/// traffic.
 #[derive(Clone)]
 pub struct PeerClient {
     pub(super) dialer: Arc<Dialer>,
 }
 
 impl PeerClient {
-    /// Sends one request to member `to` and reads the whole answer, all within `deadline`. The URI is a
-    /// path with its query. A status that is not 2xx is an answer, not an error.
+    /// Sends a request to member `to` and reads the whole response within `deadline`. The URI must
+    /// be a path with an optional query. A non-2xx status is returned as a response, not as an
+    /// error.
     pub async fn request(
         &self,
         to: u64,
@@ -49,25 +52,26 @@ impl PeerClient {
         })
     }
 
-    /// Remembers where a member is reached, until its configuration says something new.
+    /// Records a member's address. It applies until the membership has a new address for that
+    /// member.
     pub fn learn(&self, id: u64, address: &str) {
         self.dialer.hear(id, address, true);
     }
 }
 
-/// Why another member gave no answer.
+/// Why a request to another member got no response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PeerError {
     /// No address is known for this member id.
     Unknown(u64),
-    /// The request certainly did not reach the member.
+    /// The request did not reach the member.
     NotSent { to: u64, reason: String },
-    /// It may have reached the member.
+    /// The request may have reached the member.
     NoAnswer { to: u64, reason: String },
 }
 
-/// Asks a member to let this host join. The host has no certificate yet; it knows the member by the
-/// fingerprint of its cluster's CA, from the join token.
+/// Sends a join request to the member at `address`. The joining host has no certificate yet. It
+/// authenticates the member by the CA fingerprint from the join token.
 pub async fn ask_to_join(
     address: &str,
     fingerprint: [u8; 32],
@@ -97,7 +101,7 @@ pub async fn ask_to_join(
         .unwrap_or_else(|_| Err(late()))
 }
 
-/// The member could not be asked, or is of another cluster than the token says.
+/// The join request failed, or the member's CA does not match the token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JoinError(pub String);
 

@@ -12,7 +12,8 @@ use tokio::time::{Instant, timeout};
 
 use crate::types::Types;
 
-/// The load is steady after this many requests with entries, each within [`STEADY_GAP`] of the previous one.
+/// The load is steady after this many requests with entries, each within `STEADY_GAP` of the
+/// previous one.
 const STEADY_AFTER: u32 = 16;
 const STEADY_GAP: Duration = Duration::from_millis(20);
 /// How long to wait for the next request. The last commit of a burst reaches a follower this much later.

@@ -1,5 +1,6 @@
-//! One connection where a run is replayed: no TLS, whose keys and lengths no seed decides. Each end says who it is,
-//! and is believed.
+//! The plaintext replacement for `channel.rs` under the `replay` feature. TLS keys and record
+//! lengths are random, which would make a simulation irreproducible. Each side sends its identity
+//! instead, and the other side accepts it without verification.
 
 use std::future::pending;
 use std::io;
@@ -22,7 +23,7 @@ pub(super) struct Connector(Option<Named>);
 #[derive(Clone)]
 pub(crate) struct Acceptor(Named);
 
-/// Who is believed once is believed for good.
+/// Never completes, because a plaintext peer has no certificate that could become untrusted.
 pub(super) struct Trust;
 
 impl Connector {

@@ -1,5 +1,8 @@
-//! Raft's requests, answered by the core. A member speaks only for itself: a vote, an entry or an image
-//! must carry the sender's own id.
+//! Handlers for the Raft requests under `/raft/`. They decode each request and pass it to the Raft
+//! core.
+//!
+//! A member may act only on its own behalf: the vote in a request must name the authenticated
+//! sender.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -29,13 +32,13 @@ use crate::store::{Chunk, Disk, Inbox, ReceiveError, Store};
 use crate::types::{Ballot, Configured, ImageMeta, Raft};
 use crate::view::Participation;
 
-/// More than a full replication request and than one image chunk; a larger body is refused, not read.
+/// The request size limit. It is larger than a full replication request or a snapshot chunk.
 const BODY_MAX: usize = 32 << 20;
 
 pub(crate) struct Routes {
     raft: Raft,
     network: Network,
-    /// Which leaders were heard, and when.
+    /// Records each message from the leader, for the election timer.
     heard: Heard,
     inbox: Inbox,
     disk: Arc<Disk>,
@@ -43,18 +46,21 @@ pub(crate) struct Routes {
     participation: Arc<watch::Sender<Participation>>,
 }
 
-/// What a member id means here and now.
+/// The status of a peer's member ID in this member's current membership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Standing {
     Current,
-    /// A member's id with a key that is not that member's.
+    /// The ID belongs to a member, but the key is not that member's.
     Impostor,
-    /// In no configuration, and not newer than the newest known: ids are never used twice.
+    /// The ID is not in the membership and is not above the highest ID ever seen. IDs are never
+    /// reused, so the member was removed.
     Removed,
+    /// The ID is above all known ones. The member may have been added by entries that have not
+    /// arrived yet.
     Newer,
 }
 
-/// An answer that is not the one hoped for.
+/// The status and message of an error response.
 struct Refused(StatusCode, String);
 
 type Answer = Result<Vec<u8>, Refused>;
@@ -89,7 +95,7 @@ impl Routes {
         }
     }
 
-    /// A connection from that member has ended.
+    /// Called when a connection from `member` closes.
     pub(super) fn ended(&self, member: u64) {
         self.heard.ended(member);
     }
@@ -122,7 +128,8 @@ impl Routes {
         }
     }
 
-    /// `remembered`: the number of the newest report of this member that the sender knows.
+    /// Dispatches a Raft RPC. `known_report` is this member's highest report number that the sender
+    /// has stored.
     async fn consensus(&self, path: &str, remembered: u64, sender: u64, body: &[u8]) -> Answer {
         self.takes_part(remembered)?;
         match path {
@@ -140,8 +147,11 @@ impl Routes {
         }
     }
 
-    /// A member that was put back from an older copy, or whose disk lost writes, could take back what it acknowledged. So
-    /// it takes part only once it has asked the others, and none of them remembers more of it than it does itself.
+    /// Rejects Raft RPCs until the startup check has passed, and whenever a peer has a higher
+    /// report number than this store.
+    ///
+    /// A member that was restored from an old copy, or whose disk lost writes, could otherwise go
+    /// back on votes and entries that it acknowledged. See `store::reports`.
     fn takes_part(&self, remembered: u64) -> Result<(), Refused> {
         if self.disk.recall(remembered).map_err(stopped)? {
             self.participation.send_replace(Participation::Outdated);
@@ -191,7 +201,8 @@ impl Routes {
         write(&wire::AppendAnswer::from(answer))
     }
 
-    /// Tells the store how long this request was on its way: what it appends counts from when it was sent.
+    /// Passes this request's delay to the store, so that the append time of its entries reflects
+    /// when they were sent.
     fn reckon(&self, sender: u64, sent: &Stamp) {
         let mut lateness = self.lateness.lock().unwrap_or_else(PoisonError::into_inner);
         let late_ms = lateness.of(sender, sent, &self.disk.clock().now());
@@ -211,7 +222,8 @@ impl Routes {
         own(sender, &ask.ballot)?;
         let answer = self.raft.pre_vote(ask.into()).await;
         let mut answer = wire::VoteAnswer::new(answer.map_err(stopped)?, 0);
-        // A leader is asked by the others all the time: who can only call, and not be called, must not become one.
+        // Connect back to the candidate before granting a pre-vote. Members send their requests to
+        // the leader, so a node that accepts no inbound connections must not be elected.
         answer.granted = answer.granted && self.network.reaches(sender).await;
         write(&answer)
     }
@@ -229,7 +241,7 @@ impl Routes {
         let taken = off_runtime(move || inbox.take(&chunk))
             .await
             .map_err(stopped)?;
-        // A full disk is the sender's to wait for; it harms nothing that is stored.
+        // A full disk does not damage stored data, so it is not fatal. The sender retries.
         let bytes =
             taken.map_err(|error| Refused(StatusCode::INSUFFICIENT_STORAGE, error.to_string()))?;
         write(&Received { bytes })
@@ -267,7 +279,8 @@ impl Routes {
     }
 }
 
-/// Asks this member's core, as the leader, for a point up to which a read must have applied.
+/// Confirms this member's leadership with a quorum and returns the index that a linearizable read
+/// must wait for.
 pub(crate) async fn read_point(raft: &Raft, within: Duration) -> ReadIndexAnswer {
     match timeout(within, raft.get_read_linearizer(ReadPolicy::ReadIndex)).await {
         Ok(Ok(linearizer)) => ReadIndexAnswer::At(linearizer.read_log_id().index()),
@@ -281,7 +294,7 @@ pub(crate) async fn read_point(raft: &Raft, within: Duration) -> ReadIndexAnswer
     }
 }
 
-/// A refusal as plain text.
+/// Builds a plain-text error response.
 pub(super) fn refusal(status: StatusCode, reason: &str) -> Response<Body> {
     let mut response = Response::new(full(reason.as_bytes().to_vec()));
     *response.status_mut() = status;
@@ -294,6 +307,7 @@ fn full(bytes: Vec<u8>) -> Body {
         .boxed()
 }
 
+/// Rejects a request whose vote names a member other than the sender.
 fn own(sender: u64, ballot: &Ballot) -> Result<(), Refused> {
     if ballot.node == sender {
         return Ok(());
@@ -317,7 +331,8 @@ fn malformed(error: std::io::Error) -> Refused {
     Refused(StatusCode::BAD_REQUEST, error.to_string())
 }
 
-/// Nothing can be had of this member now; the sender should look elsewhere.
+/// Returns a 503 error: this member cannot serve the request now, and the sender should try
+/// another.
 fn stopped(error: impl std::fmt::Display) -> Refused {
     Refused(StatusCode::SERVICE_UNAVAILABLE, error.to_string())
 }

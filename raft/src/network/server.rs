@@ -1,5 +1,5 @@
-//! The member listener: accepts, shakes hands, and lets each request through to where its sender may go.
-//! Raft's own requests are answered next door.
+//! The peer listener. It accepts TLS connections, authorizes each request by the sender's identity,
+//! and dispatches it to the Raft handlers in `routes` or to the application's handler.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,18 +19,22 @@ use super::wire::{JOIN, PREFIX};
 use super::{Body, Handler, Joining, PeerIdentity};
 use crate::platform::{TcpListener, TcpStream};
 
-/// A peer that is slower than this to shake hands or to send a head is let go.
+/// A connection is closed if the peer is too slow to complete the handshake or to send its request
+/// headers.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
 const HEAD_MAX: Duration = Duration::from_secs(30);
-/// Members ask seldom on some of their connections, and a handshake costs more than a socket.
+/// Some member connections are rarely used. They stay open because a handshake costs more than an
+/// idle socket.
 const MEMBER_IDLE_MAX: Duration = Duration::from_secs(600);
-/// Strangers: connections before their handshake ended and those without a certificate. Members do not
-/// count, so a flood of strangers costs a bounded number of sockets and no member its connection.
+/// The connection limit, which bounds the sockets that a flood can consume. It is meant for
+/// connections that are still in the handshake or have no certificate. Established member
+/// connections are never closed to make room.
 const STRANGERS_MAX: usize = 1_024;
-/// After a failed accept (out of file descriptors, mostly) the listener rests instead of spinning.
+/// The delay after a failed `accept`, usually for lack of file descriptors. It prevents a busy
+/// loop.
 const ACCEPT_REST: Duration = Duration::from_millis(50);
 
-/// What the listener needs to know of the caller.
+/// Authorizes requests and dispatches them to the Raft routes or the application's handler.
 pub(crate) struct Doors {
     pub(super) routes: Routes,
     pub(super) handler: Handler,
@@ -38,7 +42,7 @@ pub(crate) struct Doors {
     pub(super) cluster: String,
 }
 
-/// Serves until `stop` changes; then no connection is left open.
+/// Serves connections until `stop` changes, then closes all of them.
 pub(crate) async fn serve(
     listener: TcpListener,
     acceptor: Acceptor,
@@ -51,12 +55,12 @@ pub(crate) async fn serve(
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
             _ = stop.changed() => break,
-            // Ended connections are forgotten as they end.
+            // Reap finished connection tasks.
             Some(_) = connections.join_next() => continue,
         };
         match accepted {
             Ok((stream, _)) => {
-                // Beyond the bound a stranger is dropped unheard.
+                // At the limit, close the new connection without reading from it.
                 if let Ok(permit) = strangers.clone().try_acquire_owned() {
                     connections.spawn(connection(acceptor.clone(), stream, doors.clone(), permit));
                 }
@@ -143,8 +147,8 @@ impl Doors {
                 );
             }
             Standing::Removed => false,
-            // A member that this one has not heard of yet: its certificate is of this cluster and its
-            // id is higher than any known, so it was admitted by entries that have not arrived here.
+            // The peer has a certificate for this cluster and an ID above all known ones, so it was
+            // admitted by entries that this member has not received yet.
             Standing::Newer => raft || path == JOIN || (self.joining)(member),
         };
         if !admitted {

@@ -1,5 +1,5 @@
-//! TLS 1.3 both ways: which chains are trusted, and who a certificate names.
-//! Whether that member may do anything is decided per request, elsewhere.
+//! Builds the rustls configurations for mutual TLS 1.3, for members and for joining hosts. They
+//! verify certificate chains. `server` authorizes each request separately.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 
 use crate::pki::{self, Credentials, fingerprint_of, named_by};
 
-/// How one member calls and answers with its credentials.
+/// The client and server TLS configurations for one member's credentials.
 #[cfg_attr(
     feature = "replay",
     expect(dead_code, reason = "there each end is believed, and no TLS is spoken")
@@ -26,7 +26,7 @@ use crate::pki::{self, Credentials, fingerprint_of, named_by};
 pub(super) struct Configurations {
     pub(super) client: Arc<ClientConfig>,
     pub(super) server: Arc<ServerConfig>,
-    /// Says whether a caller's certificate is trusted.
+    /// Verifies client certificates. Also used to recheck open connections after the CAs change.
     pub(super) callers: Arc<dyn ClientCertVerifier>,
 }
 
@@ -36,7 +36,7 @@ pub(super) fn configurations(
 ) -> Result<Configurations, pki::Error> {
     let authorities = certificates(&credentials.authority_pem)?;
     let mut chain = certificates(&credentials.certificate_pem)?;
-    // A joiner knows only the CA's fingerprint, so the CA's certificate travels with the chain.
+    // A joining host knows only the CA's fingerprint, so send the CA certificate in the chain.
     chain.extend(authorities.iter().cloned());
     let key = || PrivateKeyDer::from_pem_slice(credentials.key_pem.as_bytes()).map_err(unusable);
     let roots = Arc::new(roots_of(authorities)?);
@@ -74,8 +74,8 @@ pub(super) fn configurations(
     })
 }
 
-/// For a host without certificate that holds a join token: trusts a member whose chain ends in the CA
-/// with exactly this fingerprint.
+/// Returns the client configuration for a joining host, which has a join token but no certificate.
+/// It trusts only a member whose chain ends in the CA with this fingerprint.
 pub(super) fn joining(fingerprint: [u8; 32]) -> Result<Arc<ClientConfig>, pki::Error> {
     let provider = Arc::new(aws_lc_rs::default_provider());
     let servers = ServedByMember {
@@ -91,8 +91,8 @@ pub(super) fn joining(fingerprint: [u8; 32]) -> Result<Arc<ClientConfig>, pki::E
     Ok(Arc::new(client))
 }
 
-/// Checks the chain and that the certificate names some member. Which member it is must be compared by
-/// the caller after the handshake: members are named by number, not by the address they are reached at.
+/// Verifies the server's chain and that its certificate names a member. It ignores the host name,
+/// because members are identified by ID. The caller must check the ID after the handshake.
 #[derive(Debug)]
 struct ServedByMember {
     trust: Trust,
@@ -106,7 +106,8 @@ enum Trust {
 }
 
 impl Trust {
-    /// A joiner is a person's to help; between members the error says enough.
+    /// Adds a remedy to the error for a joining host, where an operator reads it. Errors between
+    /// members are unchanged.
     fn explain(&self, error: Error) -> Error {
         match self {
             Self::Roots(_) => error,

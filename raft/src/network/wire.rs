@@ -1,5 +1,8 @@
-//! The messages between members as they travel: our own records, MessagePack with named fields, so that
-//! two versions of the daemon understand each other whatever openraft's types become.
+//! The paths and messages of the Raft protocol between members, and their conversions to and from
+//! openraft's types.
+//!
+//! Messages are this crate's own records, encoded as MessagePack with named fields. Daemons of
+//! different versions therefore stay compatible when openraft's types change.
 
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, TransferLeaderError, TransferLeaderRequest,
@@ -11,7 +14,7 @@ use std::collections::BTreeMap;
 use super::lateness::Stamp;
 use crate::types::{Ballot, Configured, Covered, LogId, Position, Record, Types};
 
-/// Everything under it is Raft's and never reaches the product's handler.
+/// Paths with this prefix are reserved for Raft and never reach the application's handler.
 pub(super) const PREFIX: &str = "/raft/";
 pub(super) const VOTE: &str = "/raft/v1/vote";
 pub(super) const PRE_VOTE: &str = "/raft/v1/pre-vote";
@@ -21,9 +24,10 @@ pub(super) const IMAGE_CHUNK: &str = "/raft/v1/image/chunk";
 pub(super) const IMAGE_INSTALL: &str = "/raft/v1/image/install";
 pub(super) const READ_INDEX: &str = "/raft/v1/read-index";
 pub(super) const REPORT: &str = "/raft/v1/report";
-/// On every request: the newest report of its receiver that the sender remembers.
+/// A header on every request. It holds the receiver's highest report number that the sender has
+/// stored (see `store::reports`).
 pub(super) const HEARD: &str = "x-heard";
-/// The only path that a peer without certificate may ask for.
+/// The only path that a peer without a certificate may call.
 pub const JOIN: &str = "/join";
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -40,7 +44,7 @@ pub(super) struct VoteAnswer {
     ballot: Ballot,
     pub(super) granted: bool,
     last: Option<Position>,
-    /// The voter's report that speaks for this vote.
+    /// The report number that the voter stored together with this vote.
     pub(super) report: u64,
 }
 
@@ -50,6 +54,7 @@ pub(super) struct AppendAsk {
     previous: Option<Position>,
     records: Vec<Record>,
     committed: Option<Position>,
+    /// The leader's clock when it sent the request. See `lateness`.
     pub(super) sent: Stamp,
 }
 
@@ -81,6 +86,7 @@ pub(super) enum TransferAnswer {
     },
 }
 
+/// The number of snapshot bytes that the receiver has so far.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Received {
     pub(super) bytes: u64,
@@ -96,11 +102,12 @@ pub(super) struct InstallAsk {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum InstallAnswer {
-    /// The receiver's vote: installed if it is not higher than the sender's.
+    /// The receiver's vote. The snapshot was installed unless this is higher than the sender's
+    /// vote.
     Ballot(Ballot),
-    /// Not all of it is there.
+    /// Some of the snapshot has not been received.
     Incomplete,
-    /// What arrived has another checksum.
+    /// The received snapshot is malformed or has the wrong checksum.
     Damaged,
 }
 
@@ -109,23 +116,24 @@ pub(super) struct ReadIndexAsk {
     pub(super) timeout_ms: u64,
 }
 
-/// How far the sender got; what it means stands in `store::reports`.
+/// A progress report, which lets peers detect a restored store. See `store::reports`.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Report {
     pub(super) number: u64,
-    /// Where the sender is reached, and those of whom it heard that they have moved: two that both moved would else not
-    /// find each other.
+    /// The sender's own address, and the address changes announced to it. Relaying them lets two
+    /// members that both moved find each other.
     #[serde(default)]
     pub(super) addresses: BTreeMap<u64, String>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Remembered {
-    /// The newest report of the asker that was known before this one.
+    /// The requester's highest report number that the responder had before this request.
     pub(crate) number: u64,
-    /// False: the answering member forgot something itself, and its memory proves nothing.
+    /// False if the responder's own store is outdated, in which case the response does not count
+    /// toward a majority.
     pub(crate) whole: bool,
-    /// The asker may have been away while the group changed.
+    /// The responder's membership, which may have changed while the requester was offline.
     pub(crate) configured: Configured,
 }
 

@@ -1,4 +1,5 @@
-//! Which CA signed what, and when it counts. Nobody is admitted by it.
+//! Certificate inspection: which CA signed a certificate, and when it is valid. Connections are
+//! authenticated separately, in `network::tls`.
 
 use std::time::{Duration, SystemTime};
 
@@ -15,7 +16,8 @@ const BLOCK_BEGINS: &str = "-----BEGIN ";
 const BLOCK_ENDS: &str = "-----END ";
 
 impl Credentials {
-    /// SHA-256 of the CA that signed this member's certificate, if it is one of those that it trusts.
+    /// Returns the fingerprint of the trusted CA that signed this member's certificate, if there is
+    /// one.
     pub fn issuer(&self) -> Option<[u8; 32]> {
         let until = expiry(&self.certificate_pem)?;
         let authorities = blocks(&self.authority_pem);
@@ -28,14 +30,15 @@ impl Credentials {
         known.is_ok_and(|known| self.trusted(known).is_some())
     }
 
-    /// The certificate of this CA, if it is trusted.
+    /// Returns the PEM certificate of the trusted CA with this fingerprint.
     pub fn trusted(&self, authority: [u8; 32]) -> Option<String> {
         let mut authorities = blocks(&self.authority_pem).into_iter();
         authorities.find(|known| fingerprint(known) == Ok(authority))
     }
 }
 
-/// True when that CA signed the certificate, which is valid at `at`: what TLS will make of it then.
+/// Returns whether the CA signed the certificate and the certificate is valid at `at`. This is the
+/// check that TLS would make at that time.
 pub fn is_signed_by(certificate_pem: &str, authority_pem: &str, at: SystemTime) -> bool {
     let check = || {
         let certificate = CertificateDer::from_pem_slice(certificate_pem.as_bytes()).ok()?;
@@ -51,12 +54,12 @@ pub fn is_signed_by(certificate_pem: &str, authority_pem: &str, at: SystemTime) 
     check().is_some()
 }
 
-/// Whether the certificate counts at `at`.
+/// Returns whether `at` is within the certificate's validity period.
 pub fn is_valid_at(certificate_pem: &str, at: SystemTime) -> bool {
     validity(certificate_pem).is_ok_and(|(since, until)| since <= at && at < until)
 }
 
-/// From when and until when the first certificate counts.
+/// Returns the start and end of the first certificate's validity period.
 pub(super) fn validity(certificate_pem: &str) -> Result<(SystemTime, SystemTime), Error> {
     let der = CertificateDer::from_pem_slice(certificate_pem.as_bytes())
         .map_err(failed("parse the certificate"))?;
@@ -72,12 +75,12 @@ pub(super) fn validity(certificate_pem: &str) -> Result<(SystemTime, SystemTime)
     ))
 }
 
-/// Until when the first certificate counts; `None`: it cannot be read.
+/// Returns the first certificate's expiry time, or `None` if it cannot be parsed.
 pub fn expiry(certificate_pem: &str) -> Option<SystemTime> {
     validity(certificate_pem).ok().map(|(_, until)| until)
 }
 
-/// PEM blocks one by one, without what stands around them.
+/// Splits `pem` into its blocks and discards any text between them.
 pub(super) fn blocks(pem: &str) -> Vec<String> {
     let mut blocks = Vec::new();
     let mut block = String::new();

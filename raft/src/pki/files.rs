@@ -1,4 +1,5 @@
-//! Small secret files: readable by the owner alone, whole or absent after a crash.
+//! Reads and writes key and certificate files. Writes are atomic and durable, and only the owner
+//! can read the files.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
@@ -21,7 +22,8 @@ pub(super) fn read_required(path: &Path) -> Result<String, Error> {
     read(path)?.ok_or_else(|| Error(format!("{} is missing", path.display())))
 }
 
-/// Writes aside, syncs, renames, syncs the directory.
+/// Replaces a file atomically: writes and syncs a temporary file, renames it, and syncs the
+/// directory.
 pub(super) fn write_durably(path: &Path, bytes: &[u8]) -> Result<(), Error> {
     let aside = path.with_extension("new");
     let written = (|| {

@@ -1,5 +1,5 @@
-//! How a certificate names a member: one URI, `aegis-updates://<cluster>/<member id>`.
-//! Whether that member may do anything is not decided here.
+//! The member identity in a certificate, which is a single URI in the subject alternative names:
+//! `aegis-updates://<cluster>/<member id>`.
 
 use std::fmt;
 
@@ -9,12 +9,12 @@ use x509_parser::extensions::GeneralName;
 
 const SCHEME: &str = "aegis-updates://";
 
-/// Who a certificate says its holder is.
+/// The cluster, member ID and key that identify a certificate's holder.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Named {
     pub(crate) cluster: String,
     pub(crate) member: u64,
-    /// SHA-256 of its public key, where that is known.
+    /// The SHA-256 of the public key, if known.
     pub(crate) key: Option<[u8; 32]>,
 }
 
@@ -25,7 +25,8 @@ impl Named {
     }
 }
 
-/// Where a run is replayed nobody shows a key; members of the tests may have none on record.
+/// Returns whether the keys match, or true if either is unknown. Simulated peers present no key,
+/// and members in tests may have none in the membership.
 pub(crate) fn is_key(shown: Option<[u8; 32]>, expected: Option<[u8; 32]>) -> bool {
     shown
         .zip(expected)
@@ -36,7 +37,8 @@ pub(crate) fn uri(cluster: &str, member: u64) -> String {
     format!("{SCHEME}{cluster}/{member}")
 }
 
-/// Reads the name out of a certificate that was already verified; `None` unless there is exactly one.
+/// Extracts the identity from a certificate that has already been verified. Returns `None` unless
+/// it contains exactly one.
 pub(crate) fn named_by(certificate: &CertificateDer<'_>) -> Option<Named> {
     let (_, certificate) = x509_parser::parse_x509_certificate(certificate).ok()?;
     let names = certificate.subject_alternative_name().ok()??;

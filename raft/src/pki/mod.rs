@@ -1,5 +1,10 @@
-//! The cluster's certificate authority and its members' certificates. A certificate names one cluster
-//! and one member. Secrets stay in files of this host: nothing here ever enters the log.
+//! The cluster's certificate authority (CA) and the member certificates that it issues.
+//!
+//! A member certificate names one cluster and one member ID. A host generates its key and a signing
+//! `Request`, and an `Authority` issues the certificate. The key, the certificate and the trusted
+//! CAs form the member's `Credentials`.
+//!
+//! Private keys are stored in local files only. They never enter the Raft log.
 
 mod chain;
 mod files;
@@ -26,47 +31,49 @@ use x509_parser::prelude::FromDer;
 pub use self::chain::{expiry, is_signed_by, is_valid_at};
 pub(crate) use self::identity::{Named, is_key, named_by};
 
-/// A cluster lives longer than the people who formed it stay on call; replacing the CA is an act.
+/// Ten years. A cluster outlives the team that created it, so rotating the CA should be a
+/// deliberate step that no expiry date forces.
 const AUTHORITY_LIFETIME: Duration = Duration::from_secs(10 * 365 * 86_400);
-/// Clocks of two hosts differ; a certificate is valid from a little before it was made.
+/// Certificates are backdated by this much to tolerate clock skew between hosts.
 const BACKDATED: Duration = Duration::from_secs(3_600);
 
-/// Whom this host trusts.
+/// The certificates of the CAs that this host trusts.
 const AUTHORITY_CERTIFICATE: &str = "ca.pem";
-/// Each CA whose key this host holds: its certificate, then its key.
+/// The certificate and private key of each CA whose key this host holds.
 const AUTHORITY_KEYS: &str = "ca.key";
 const MEMBER_CERTIFICATE: &str = "member.pem";
 const MEMBER_KEY: &str = "member.key";
 
-/// The cluster's CA with its key. Every voter holds it, so that none of them is missed; it is in no log and no image.
+/// A CA certificate with its private key. Every voter holds it, so that losing one voter does not
+/// lose the CA. It is never stored in the Raft log or in a Raft snapshot.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Authority {
     pub certificate_pem: String,
     pub key_pem: String,
 }
 
-/// What a member shows and what it trusts.
+/// A member's certificate and key, and the CAs that it trusts.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Credentials {
-    /// The CA's certificate. Several, one after another, while a CA is being replaced.
+    /// The trusted CA certificate. During a CA rotation, several are concatenated.
     pub authority_pem: String,
     pub certificate_pem: String,
     pub key_pem: String,
 }
 
-/// A signing request and the key that it is about; the key never leaves the host.
+/// A certificate signing request and its private key. The key never leaves the host.
 #[derive(Clone)]
 pub struct Request {
     pub csr_pem: String,
     pub key_pem: String,
 }
 
-/// A certificate or key that cannot be made, read or written.
+/// A failure to create, read or write a certificate or key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Error(pub String);
 
 impl Authority {
-    /// Makes a CA for `cluster`: ECDSA P-256, ten years.
+    /// Creates a CA for `cluster`, with an ECDSA P-256 key and a lifetime of ten years.
     pub fn create(cluster: &str, now: SystemTime) -> Result<Self, Error> {
         let key = KeyPair::generate().map_err(failed("generate the CA key"))?;
         let mut params = CertificateParams::default();
@@ -87,7 +94,8 @@ impl Authority {
         })
     }
 
-    /// A CA that somebody has already. Every voter will hold its key. Refused unless members can use what it signs now.
+    /// Imports an existing CA, whose key every voter will then hold. Fails unless a test
+    /// certificate issued by it verifies at `now`.
     pub fn given(certificate_pem: &str, key_pem: &str, now: SystemTime) -> Result<Self, Error> {
         let key = KeyPair::from_pem(key_pem).map_err(failed("parse the CA key"))?;
         let blocks = chain::blocks(certificate_pem);
@@ -122,8 +130,8 @@ impl Authority {
         Ok(given)
     }
 
-    /// Signs `csr_pem` for `member` of `cluster`. Of the request only the public key is used: what the
-    /// certificate says is decided here. `hosts` are names and addresses under which it is reached.
+    /// Issues a certificate for `member` of `cluster`. Only the public key is taken from `csr_pem`;
+    /// the CA sets all other fields. `hosts` are the member's DNS names and IP addresses.
     pub fn issue(
         &self,
         csr_pem: &str,
@@ -149,10 +157,12 @@ impl Authority {
             ExtendedKeyUsagePurpose::ServerAuth,
             ExtendedKeyUsagePurpose::ClientAuth,
         ];
-        // From as early as the CA's at least: who finds the CA valid by its own clock takes every certificate of it.
+        // Start no later than the CA certificate. A host whose clock accepts the CA then also
+        // accepts every certificate that it issued.
         let (since, until) = chain::validity(&self.certificate_pem)?;
         params.not_before = since.min(now - BACKDATED).into();
-        // A member's right ends with its removal, whose id is never used again. A date would end the cluster.
+        // Expire together with the CA. Access is revoked by removing the member, whose ID is never
+        // reused. An earlier expiry would only take the cluster down.
         params.not_after = until.into();
         params.use_authority_key_identifier_extension = true;
         let certificate = params
@@ -161,7 +171,7 @@ impl Authority {
         Ok(certificate.pem())
     }
 
-    /// The CAs whose keys this host holds: one for a voter, another one while the CA is being replaced.
+    /// Loads the CAs whose keys this host holds. A voter has one, or two during a CA rotation.
     pub fn load(dir: &Path) -> Result<Vec<Self>, Error> {
         let text = files::read(&dir.join(AUTHORITY_KEYS))?.unwrap_or_default();
         let pairs = chain::blocks(&text);
@@ -175,7 +185,7 @@ impl Authority {
         Ok(pairs.collect())
     }
 
-    /// Writes all that this host is to hold (0600), in one file, durable when it returns.
+    /// Durably replaces the stored CAs with `held`. They are written to one file with mode 0600.
     pub fn save(held: &[Self], dir: &Path) -> Result<(), Error> {
         let both = |held: &Self| format!("{}{}", held.certificate_pem, held.key_pem);
         let text: String = held.iter().map(both).collect();
@@ -184,13 +194,15 @@ impl Authority {
 }
 
 impl Request {
-    /// A new key and a request for it. The names in it are of no consequence: the CA sets them.
+    /// Generates a key and a signing request for it. The request contains no meaningful names,
+    /// because the CA sets them.
     pub fn create() -> Result<Self, Error> {
         let key = KeyPair::generate().map_err(failed("generate the member key"))?;
         Self::for_key(&key)
     }
 
-    /// A request for the key that a member has: it gets another certificate, and stays who it is.
+    /// Creates a signing request for a member's existing key, so that it keeps its identity with a
+    /// new certificate.
     pub fn again(credentials: &Credentials) -> Result<Self, Error> {
         let key = KeyPair::from_pem(&credentials.key_pem);
         Self::for_key(&key.map_err(failed("parse the member key"))?)
@@ -211,7 +223,7 @@ impl Request {
 }
 
 impl Credentials {
-    /// Reads what [`Credentials::save`] wrote; `None` where there is no member key.
+    /// Loads the files written by `save`. Returns `None` if there is no member key.
     pub fn load(dir: &Path) -> Result<Option<Self>, Error> {
         let Some(key_pem) = files::read(&dir.join(MEMBER_KEY))? else {
             return Ok(None);
@@ -223,14 +235,16 @@ impl Credentials {
         }))
     }
 
-    /// The member's public key (X.509 `SubjectPublicKeyInfo`, DER), and its signature of `message`.
+    /// Signs `message`. Returns the member's public key (DER `SubjectPublicKeyInfo`) and the
+    /// signature.
     pub fn sign(&self, message: &[u8]) -> Result<(Vec<u8>, Vec<u8>), Error> {
         let key = KeyPair::from_pem(&self.key_pem).map_err(failed("parse the member key"))?;
         let signature = key.sign(message).map_err(failed("sign the message"))?;
         Ok((key.subject_public_key_info(), signature))
     }
 
-    /// Writes them (0600), the key last, so that a key on disk means that all is there.
+    /// Writes the credentials with mode 0600. The key is written last, so that its presence implies
+    /// that the other files exist.
     pub fn save(&self, dir: &Path) -> Result<(), Error> {
         files::write_durably(
             &dir.join(AUTHORITY_CERTIFICATE),
@@ -244,14 +258,15 @@ impl Credentials {
     }
 }
 
-/// SHA-256 over the CA certificate's DER form: what a join token carries.
+/// Returns the SHA-256 of the DER-encoded CA certificate. Join tokens contain this fingerprint.
 pub fn fingerprint(authority_pem: &str) -> Result<[u8; 32], Error> {
     let der = CertificateDer::from_pem_slice(authority_pem.as_bytes())
         .map_err(failed("parse the CA certificate"))?;
     Ok(fingerprint_of(&der))
 }
 
-/// SHA-256 over the public key in a signing request: by it a member is known for ever.
+/// Returns the SHA-256 of the public key in a signing request. The hash identifies the member
+/// permanently.
 pub fn public_key(csr_pem: &str) -> Result<[u8; 32], Error> {
     let request = CertificateSigningRequestDer::from_pem_slice(csr_pem.as_bytes())
         .map_err(failed("parse the signing request"))?;
@@ -303,7 +318,7 @@ impl fmt::Debug for Authority {
     }
 }
 
-/// Keys never reach a log line.
+/// Prints no fields, to keep the key out of logs.
 impl fmt::Debug for Credentials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Credentials")

@@ -1,4 +1,5 @@
-//! Certificates made, kept and read again. What TLS makes of them is tested with the network.
+//! Tests for issuing, saving and loading certificates. `raft/tests/group/network.rs` tests their
+//! use in TLS.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -38,7 +39,7 @@ fn the_ca_decides_what_a_certificate_says() {
     assert_eq!(
         validity(&pem).unwrap().1,
         validity(&authority.certificate_pem).unwrap().1,
-        "no cluster ends by a date"
+        "a member certificate must not expire before its CA"
     );
     let nobody = CertificateDer::from_pem_slice(authority.certificate_pem.as_bytes()).unwrap();
     assert_eq!(named_by(&nobody), None);
@@ -112,7 +113,8 @@ fn a_member_knows_whose_certificate_it_shows() {
     assert_eq!((lost.issuer(), lost.trusted(of(&new))), (None, None));
 }
 
-/// Members' clocks were compared with the CA's certificate, which a member with a fast clock must not outrun.
+/// Members' clocks are checked only against the CA certificate. An issuer with a fast clock must
+/// not produce a certificate that the others consider not yet valid.
 #[test]
 fn a_certificate_is_valid_as_long_as_its_ca() {
     let authority = Authority::create("paper", someday()).unwrap();
@@ -131,7 +133,7 @@ fn a_certificate_is_valid_as_long_as_its_ca() {
     );
 }
 
-/// All members would show certificates that none of them takes.
+/// With such a CA, every member would reject the certificates of all the others.
 #[test]
 fn a_given_ca_is_refused_when_members_could_not_use_it() {
     let [ca, other] = ["a", "b"].map(|name| Authority::create(name, someday()).unwrap());

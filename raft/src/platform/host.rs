@@ -1,4 +1,4 @@
-//! The host's own: its sockets, its threads, RocksDB.
+//! The production platform: Tokio sockets, OS threads and RocksDB.
 
 use std::io;
 use std::sync::mpsc::channel;
@@ -11,28 +11,29 @@ pub(crate) use rocksdb as rocks;
 pub(crate) use std::sync::mpsc::Sender;
 pub use tokio::net::{TcpListener, TcpStream};
 
-/// Runs work that blocks where it holds nobody up, and waits for it.
+/// Runs `work` on the blocking thread pool and waits for its result.
 pub(crate) async fn off_runtime<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, JoinError> {
     spawn_blocking(work).await
 }
 
-/// A nice value: above everybody else's, so this work comes after theirs.
+/// The nice value for background work, which gives it a lower priority than all other threads.
 const LONG_WORK_PRIORITY: i32 = 5;
 
-/// Runs long work on a thread of its own, which gives way to others; nobody waits for it.
+/// Runs long `work` on a detached, low-priority thread.
 pub(crate) fn apart(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
     let work = move || {
-        // A thread begins with the priority of the one that made it, here consensus's own. To lower it needs no right, so
-        // this does not fail.
+        // A new thread inherits the priority of its creator, which is the Raft thread. Lowering the
+        // priority needs no privilege, so this cannot fail.
         let _ = rustix::process::setpriority_process(None, LONG_WORK_PRIORITY);
         work();
     };
     Builder::new().name(name.to_owned()).spawn(work).map(drop)
 }
 
-/// A thread that takes whatever has been sent to it since its last turn as one group, until all senders are gone.
+/// A thread that processes messages in batches until all senders are dropped. A batch contains
+/// everything that was queued since the previous one.
 pub(crate) struct Worker(JoinHandle<()>);
 
 pub(crate) fn worker<T: Send + 'static>(
@@ -52,7 +53,7 @@ pub(crate) fn worker<T: Send + 'static>(
 
 impl Worker {
     pub(crate) fn join(self) {
-        // It has no result, and the message of its panic was printed already.
+        // The thread returns no result, and a panic has already been printed.
         let _ = self.0.join();
     }
 }

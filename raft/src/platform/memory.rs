@@ -1,5 +1,8 @@
-//! A database in memory with as much of RocksDB's face as the store uses. What was written survives the death of a
-//! process; a power cut leaves what was synced, and perhaps some of the rest. Every path is a disk that outlives its handles within a run.
+//! An in-memory replacement for the parts of RocksDB's API that the store uses, for deterministic
+//! simulation.
+//!
+//! Each path is a simulated disk that outlives its handles until the run ends. All writes survive a
+//! process crash. A power cut keeps the synced writes and a random prefix of the rest.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -22,17 +25,17 @@ thread_local! {
 struct Disk {
     written: Columns,
     synced: Columns,
-    /// In `written`, not in `synced`.
+    /// The batches that are in `written` but not yet in `synced`.
     unsynced: Vec<WriteBatch>,
 }
 
-/// All disks of this thread are gone.
+/// Deletes all simulated disks on this thread.
 pub(super) fn forget() {
     DISKS.with_borrow_mut(BTreeMap::clear);
 }
 
-/// Of what lies under `dir`, what was synced is left, and of what was written after it as much as had reached the
-/// disk by chance, in its order. Says whether anything was lost.
+/// Simulates a power loss on every disk under `dir`. Keeps the synced writes and a random prefix of
+/// the unsynced ones. Returns whether any write was lost.
 pub fn power_cut(dir: &Path) -> bool {
     let mut lost = false;
     DISKS.with_borrow(|disks| {
@@ -51,7 +54,7 @@ pub fn power_cut(dir: &Path) -> bool {
     lost
 }
 
-/// What lay under a directory when it was copied.
+/// A copy of all disks under one directory.
 pub struct Copied(Vec<(PathBuf, Columns)>);
 
 pub fn copy(dir: &Path) -> Copied {
@@ -65,7 +68,7 @@ pub fn copy(dir: &Path) -> Copied {
     })
 }
 
-/// No handle of these disks may be in use.
+/// Restores the disks from a copy. They must have no open handles.
 pub fn put_back(copied: Copied) {
     DISKS.with_borrow_mut(|disks| {
         for (path, columns) in copied.0 {
@@ -79,7 +82,7 @@ pub fn put_back(copied: Copied) {
     });
 }
 
-/// Nothing here can fail; RocksDB's can.
+/// Stands in for RocksDB's error type. In-memory operations cannot fail.
 #[derive(Debug)]
 pub(crate) enum Error {}
 
@@ -121,11 +124,11 @@ pub(crate) enum Direction {
 
 pub(crate) enum IteratorMode<'a> {
     Start,
-    /// From where is said by the range that is read.
+    /// The key is ignored, because the range in `ReadOptions` sets the start.
     From(#[allow(dead_code)] &'a [u8], Direction),
 }
 
-/// The columns as they were.
+/// A point-in-time copy of all columns, like a RocksDB snapshot.
 pub(crate) struct View(Columns);
 
 impl DB {
@@ -160,7 +163,7 @@ impl DB {
         Ok(())
     }
 
-    /// What was written survives the death of its process here anyway.
+    /// Without `sync` this does nothing, because writes already survive a process crash.
     pub(crate) fn flush_wal(&self, sync: bool) -> Result<(), Error> {
         if !sync {
             return Ok(());
@@ -194,7 +197,7 @@ impl DB {
         View(self.disk().written.clone())
     }
 
-    /// There is none.
+    /// Does nothing, because there is no background work.
     pub(crate) fn cancel_all_background_work(&self, _wait: bool) {}
 }
 

@@ -1,6 +1,9 @@
-//! What consensus stands on: sockets, threads for work that blocks, and the database beneath the store. They are the
-//! host's own. With the feature `replay` the sockets are turmoil's, one thread does everything, and the database is in
-//! memory, so that a run can be repeated exactly.
+//! The operating system services that the crate depends on: sockets, threads for blocking work, and
+//! the storage engine.
+//!
+//! By default they are the real ones (`host`). With the `replay` feature, sockets come from the
+//! turmoil simulator, all work runs on one thread and the storage is in memory, so that a test run
+//! can be reproduced exactly from its seed.
 
 #[cfg(not(feature = "replay"))]
 mod host;

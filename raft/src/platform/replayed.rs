@@ -1,5 +1,6 @@
-//! What stands in for the host where a run is replayed: turmoil's sockets; work that would block is done at once; a
-//! worker is a task that takes as long as the seed says. Nothing here asks the host for time, threads or chance.
+//! The deterministic platform for the `replay` feature. Sockets come from the turmoil simulator,
+//! blocking work runs inline, and a worker is a task with a seeded random delay. Nothing here uses
+//! the host's clock, threads or randomness.
 
 use std::cell::Cell;
 use std::io;
@@ -18,28 +19,29 @@ use super::memory;
 
 pub(crate) type Runtime = DeterministicRng<TokioRuntime>;
 
-/// In a hundred: how often the disk takes long.
+/// The percentage of disk operations that are slow.
 const SLOW: u64 = 2;
 const SLOW_MS: u64 = 150;
 const USUAL_MS: u64 = 3;
 
 thread_local! {
     static CHANCE: Cell<u64> = const { Cell::new(0) };
-    /// For who looks between two steps.
+    /// The latest simulated time, for callers that run between two simulation steps.
     static LAST_MS: Cell<u64> = const { Cell::new(0) };
 }
 
-/// Before the first host of a run: all stores are empty, and chance begins with `seed`.
+/// Deletes all simulated disks, resets the clock and seeds the RNG. Call it before starting the
+/// first host of a run.
 pub fn begin(seed: u64) {
     CHANCE.set(seed);
     LAST_MS.set(0);
     memory::forget();
 }
 
-/// Since the run began, the same on every host.
+/// Returns the simulated time since the run started. All hosts share this clock.
 pub fn now_ms() -> u64 {
     let now = turmoil::sim_elapsed().unwrap_or_else(|| Duration::from_millis(LAST_MS.get()));
-    // Hosts take turns within a step; nobody who compares two of them may see time go back.
+    // Hosts run one after another within a step. Keep the time monotonic across them.
     let now_ms = u64::try_from(now.as_millis())
         .unwrap_or(u64::MAX)
         .max(LAST_MS.get());
@@ -47,7 +49,7 @@ pub fn now_ms() -> u64 {
     now_ms
 }
 
-/// A number below `bound`, by SplitMix64.
+/// Returns a random number below `bound`, using SplitMix64.
 pub(super) fn below(bound: u64) -> u64 {
     let next = CHANCE.get().wrapping_add(0x9e37_79b9_7f4a_7c15);
     CHANCE.set(next);
@@ -56,7 +58,7 @@ pub(super) fn below(bound: u64) -> u64 {
     (mixed ^ (mixed >> 31)) % bound.max(1)
 }
 
-/// What consensus draws within `life` comes from the seed.
+/// Runs `future` with openraft's RNG derived from the run's seed.
 pub async fn drawing<F: Future>(life: F) -> F::Output {
     Runtime::scope(below(u64::MAX), life).await
 }
@@ -94,7 +96,8 @@ pub(crate) fn worker<T: Send + 'static>(
 }
 
 impl Worker {
-    /// Nobody can wait for a task here; what it had not done is not done.
+    /// Aborts the task, because this synchronous function cannot wait for it. Queued work is
+    /// dropped.
     pub(crate) fn join(self) {
         self.0.abort();
     }

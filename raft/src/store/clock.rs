@@ -1,4 +1,4 @@
-//! The clocks of this host, read when an entry is appended. Nothing decides on them here.
+//! The host's clocks, which timestamp log appends and replication requests.
 
 use std::fs;
 use std::io;
@@ -6,11 +6,13 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use rustix::time::{ClockId, clock_gettime};
 
-/// Injected, so that tests can jump it.
+/// A source of the current time. Tests inject their own to simulate clock jumps.
 pub trait HostClock: Send + Sync + 'static {
     fn now(&self) -> Moment;
 }
 
+/// A reading of the boot clock and the wall clock. Values of `boottime_ms` are comparable only if
+/// `boot_id` is equal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Moment {
     pub boot_id: String,
@@ -19,7 +21,7 @@ pub struct Moment {
 }
 
 impl Moment {
-    /// That much earlier, in the same boot.
+    /// Returns the time `ms` milliseconds earlier in the same boot.
     pub(super) fn before(self, ms: u64) -> Self {
         Self {
             boottime_ms: self.boottime_ms.saturating_sub(ms),

@@ -1,5 +1,5 @@
-//! The columns of the database and their keys.
-//! What the values mean is said where they are written.
+//! The database's column families and key encodings. The values are documented in the modules that
+//! write them.
 
 #[cfg(not(feature = "replay"))]
 mod tuned;
@@ -10,7 +10,7 @@ use crate::platform::rocks::{self, DB};
 
 /// Log entries by index.
 pub(super) const LOG: &str = "log";
-/// One row each for what is in [`key`].
+/// Metadata, with one row for each constant in `key`.
 pub(super) const META: &str = "meta";
 /// The application's state.
 pub(super) const STATE: &str = "state";
@@ -32,14 +32,16 @@ pub(super) mod key {
     pub(in crate::store) const REPORT: &[u8] = b"report";
 }
 
-/// In the `meta` column too, one row a member.
+/// The `meta` key prefix for the peers' report numbers (see `store::reports`), with one row per
+/// member.
 pub(super) const HEARD: &[u8] = b"heard/";
 
 pub(super) fn heard_key(member: u64) -> Vec<u8> {
     [HEARD, &index_key(member)].concat()
 }
 
-/// Greater than every key: application keys are shorter than this and log keys have eight bytes.
+/// An upper bound for all keys. Application keys are shorter than this, and log keys are eight
+/// bytes long.
 pub(super) const AFTER_ALL: &[u8] = &[0xff; 1024];
 
 pub(super) fn index_key(index: u64) -> [u8; 8] {
@@ -50,13 +52,13 @@ pub(super) fn index_of(key: &[u8]) -> Option<u64> {
     Some(u64::from_be_bytes(key.try_into().ok()?))
 }
 
-/// Opens the database with all columns; `create` makes it where there is none.
+/// Opens the database with all column families. If `create` is true, a missing database is created.
 #[cfg(not(feature = "replay"))]
 pub(super) fn open(path: &Path, create: bool) -> Result<DB, rocks::Error> {
     tuned::open(path, create)
 }
 
-/// The one in memory is made by being opened, and has nothing to tune.
+/// Opens the in-memory database, which is always created on demand and has no options.
 #[cfg(feature = "replay")]
 pub(super) fn open(path: &Path, _create: bool) -> Result<DB, rocks::Error> {
     Ok(DB::open(path, &ALL))

@@ -1,5 +1,6 @@
-//! RocksDB with the rule that a failed operation ends the process: every call checks the fatal switch,
-//! and trips it when RocksDB fails. What is written where is not decided here.
+//! A RocksDB wrapper that makes every storage error fatal. Each operation fails if the `Fatal`
+//! latch has tripped, and trips it if RocksDB fails. The wrapper also times writes, so that a
+//! stalled disk can be detected.
 
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,11 +19,12 @@ pub(super) struct Database {
     db: DB,
     fatal: Fatal,
     opened: Instant,
-    /// Milliseconds after `opened` at which the write or sync now running began; 0 when none runs.
+    /// When the current write or sync started, in milliseconds after `opened`. Zero if none is
+    /// running.
     busy_since_ms: AtomicU64,
 }
 
-/// A run of rows in key order.
+/// An iterator over rows in key order.
 pub(super) type Rows<'a> = Box<dyn Iterator<Item = io::Result<(Box<[u8]>, Box<[u8]>)>> + 'a>;
 
 impl Database {
@@ -43,7 +45,7 @@ impl Database {
         &self.db
     }
 
-    /// How long the write or sync that runs now has been running.
+    /// Returns how long the current write or sync has been running.
     pub(super) fn busy_for(&self) -> Duration {
         match self.busy_since_ms.load(Ordering::Relaxed) {
             0 => Duration::ZERO,
@@ -54,7 +56,7 @@ impl Database {
         }
     }
 
-    /// A value of the `meta` column.
+    /// Reads and decodes a value from the `meta` column.
     pub(super) fn meta<T: serde::de::DeserializeOwned>(&self, key: &[u8]) -> io::Result<Option<T>> {
         self.fatal.check()?;
         let found = self.done("read", self.db.get_pinned_cf(self.column(META)?, key))?;
@@ -85,26 +87,28 @@ impl Database {
             .ok_or_else(|| io::Error::other(format!("the Raft store has no column family {name}")))
     }
 
-    /// Writes to memory. Survives the death of the process after the next [`Database::flush`], and a power cut after the
-    /// next [`Database::sync`]; what is lost before is the end of what was written, never its middle.
+    /// Writes a batch to memory. It survives a process crash after the next `flush`, and a power
+    /// loss after the next `sync`. An earlier failure can lose only the most recent writes and
+    /// never leaves a gap.
     pub(super) fn write(&self, batch: WriteBatch) -> io::Result<()> {
         self.fatal.check()?;
         self.busy(|| self.done("write to", self.db.write(batch)))
     }
 
-    /// Puts everything written before into the file, which the kernel writes to the disk when it likes.
+    /// Writes the buffered WAL to its file without an fsync.
     pub(super) fn flush(&self) -> io::Result<()> {
         self.fatal.check()?;
         self.busy(|| self.done("write to", self.db.flush_wal(false)))
     }
 
-    /// Makes everything written before durable.
+    /// Makes all earlier writes durable.
     pub(super) fn sync(&self) -> io::Result<()> {
         self.fatal.check()?;
         self.busy(|| self.done("sync", self.db.flush_wal(true)))
     }
 
-    /// Rows with `from <= key < to`, forwards or from the end backwards.
+    /// Returns the rows with `from <= key < to`, in ascending key order or, if `backwards`,
+    /// descending.
     pub(super) fn rows<'a>(
         &'a self,
         column: &str,
@@ -124,14 +128,14 @@ impl Database {
         Ok(Box::new(rows.map(|row| self.done("read", row))))
     }
 
-    /// The whole of a column.
+    /// Returns all rows of a column.
     pub(super) fn all_rows<'a>(&'a self, column: &str) -> io::Result<Rows<'a>> {
         self.rows(column, &[], AFTER_ALL, false)
     }
 
     fn busy<T>(&self, work: impl FnOnce() -> T) -> T {
         let now_ms = u64::try_from(self.opened.elapsed().as_millis()).unwrap_or(u64::MAX);
-        // A call that overlaps an older one must not hide how long that one has been running.
+        // If calls overlap, keep the older start time, so that a stall is not hidden.
         let mine = self
             .busy_since_ms
             .compare_exchange(0, now_ms.max(1), Ordering::Relaxed, Ordering::Relaxed)

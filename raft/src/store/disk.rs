@@ -1,5 +1,5 @@
-//! What the log, the state machine and the images share: the database, the group commit and the few
-//! values kept in memory beside it.
+//! The state shared by the log store, the state machine and the snapshot code: the database, the
+//! WAL thread, and in-memory copies of frequently read values.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -23,6 +23,7 @@ use crate::encoding::decode;
 use crate::fatal::Fatal;
 use crate::types::{Ballot, LogId, Position, Record, Vote};
 
+/// The shared core of an open store. The report number methods are in `store::reports`.
 pub(crate) struct Disk {
     pub(super) database: Arc<Database>,
     pub(super) wal: Wal,
@@ -33,27 +34,28 @@ pub(crate) struct Disk {
     pub(super) ends: Mutex<Ends>,
     tail: Mutex<Tail>,
     pub(super) vote: Mutex<Option<Vote>>,
-    /// The image that a member too far behind would get.
+    /// The current Raft snapshot, which is sent to members that are too far behind.
     pub(super) image: Mutex<Option<Pointer>>,
-    /// Bytes appended since the newest image began.
+    /// The bytes appended to the log since the last snapshot build started.
     pub(super) log_bytes: AtomicU64,
-    /// As in [`AppliedRow`], for the listener, which must not wait for the state machine.
+    /// A copy of `AppliedRow::member_id_max` for the listener, which must not wait for the state
+    /// machine.
     member_id_max: AtomicU64,
-    /// Index of the newest entry whose batch was written.
+    /// The index of the last applied entry whose batch has been written.
     applied: watch::Sender<Option<u64>>,
     appended: Mutex<Newest>,
-    /// How long the entries of the newest request of a leader were on their way beyond the usual.
+    /// The estimated delay of the leader's latest request. See `network::lateness`.
     late_ms: AtomicU64,
 }
 
-/// The write-ahead thread holds the database; after it the last handle closes it.
+/// Stops the WAL thread, which also holds the database, so that the database can close.
 impl Drop for Disk {
     fn drop(&mut self) {
         self.wal.close();
     }
 }
 
-/// Both ends of the log, exclusive of `purged`.
+/// The bounds of the log, which holds the entries after `purged` up to and including `last`.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Ends {
     pub(super) purged: Option<LogId>,
@@ -96,7 +98,7 @@ impl Disk {
         })
     }
 
-    /// The log's end, or what an image replaced.
+    /// Returns the last log ID, or the last purged one if the log is empty.
     pub(super) fn last_log_id(&self) -> Option<LogId> {
         let ends = *self.ends.lock().unwrap_or_else(PoisonError::into_inner);
         ends.last.or(ends.purged)
@@ -125,7 +127,8 @@ impl Disk {
         self.late_ms.store(late_ms, Ordering::Release);
     }
 
-    /// When what is appended now came into being: what this member leads with now, another's when it was sent.
+    /// Returns the append time to record for new entries. On the leader it is the current time. On
+    /// a follower it is the estimated time at which the leader sent them.
     pub(super) fn appending(&self) -> Moment {
         let now = self.clock.now();
         let vote = *self.vote.lock().unwrap_or_else(PoisonError::into_inner);
@@ -154,12 +157,13 @@ impl Disk {
             .send_replace(applied.covered.last.map(|at| at.index));
     }
 
-    /// The index of the newest applied entry, told before its proposer is answered.
+    /// Subscribes to the last applied index. It is updated before the entry's proposer receives its
+    /// reply.
     pub(crate) fn applied(&self) -> watch::Receiver<Option<u64>> {
         self.applied.subscribe()
     }
 
-    /// The highest member id that was ever in an applied configuration.
+    /// Returns the highest member ID that has ever been in an applied membership.
     pub(crate) fn member_id_max(&self) -> u64 {
         self.member_id_max.load(Ordering::Acquire)
     }
@@ -174,7 +178,7 @@ impl Disk {
         self.appended().signs_of_life(applied)
     }
 
-    /// Journal rows with `from <= key < to`, at most `limit`.
+    /// Returns up to `limit` journal rows with `from <= key < to`.
     pub(crate) fn journal(
         &self,
         from: &[u8],
@@ -194,12 +198,12 @@ impl Disk {
         self.database.fatal()
     }
 
-    /// How long the write or sync that runs now has been running.
+    /// Returns how long the current write or sync has been running.
     pub(crate) fn busy_for(&self) -> Duration {
         self.database.busy_for()
     }
 
-    /// Bytes appended to the log since an image was last begun.
+    /// Returns the bytes appended to the log since the last snapshot build started.
     pub(crate) fn log_bytes(&self) -> u64 {
         self.log_bytes.load(Ordering::Relaxed)
     }
@@ -208,12 +212,12 @@ impl Disk {
         self.log_bytes.store(0, Ordering::Relaxed);
     }
 
-    /// Has what was applied put into the file, so that it survives the death of the process.
+    /// Requests a WAL flush, so that the applied state survives a process crash.
     pub(crate) fn write_soon(&self) {
         self.wal.write_soon();
     }
 
-    /// Of the newest image; 0 without one.
+    /// Returns the size of the current snapshot, or 0 if there is none or it is being replaced.
     pub(crate) fn image_bytes(&self) -> u64 {
         let image = self.image.try_lock().ok();
         image
@@ -221,13 +225,13 @@ impl Disk {
             .unwrap_or(0)
     }
 
-    /// Ends the threads that use the database; after it nothing more becomes durable.
+    /// Stops the threads that use the database. Later writes do not become durable.
     pub(crate) fn close(&self) {
         self.wal.close();
         self.database.raw().cancel_all_background_work(true);
     }
 
-    /// Stored bytes do not mean what they must: the process ends.
+    /// Raises a fatal error for corrupt data and returns it as an I/O error.
     pub(super) fn damaged(&self, what: String) -> io::Error {
         self.database.fatal().trip(&what);
         io::Error::new(io::ErrorKind::InvalidData, what)

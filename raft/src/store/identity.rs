@@ -1,21 +1,23 @@
-//! Whose store a directory holds, and why one is not opened. Nothing is read from disk here.
+//! The identity of a store's owner, and the errors that prevent a store from opening.
 
 use std::fmt;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-/// Whose store this is. Written when the store is made and compared at every open.
+/// The member that owns a store. It is written when the store is created and checked every time
+/// that it is opened.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
     pub cluster: String,
     pub member: u64,
-    /// Grows when a cluster is recovered after losing its majority for good.
+    /// Incremented each time that the cluster is recovered after a permanent loss of its majority.
     pub incarnation: u64,
 }
 
 impl Identity {
-    /// What certificates name as the cluster: members of two incarnations are strangers to each other.
+    /// Returns the cluster name used in certificates. It includes the incarnation, so members of
+    /// different incarnations reject each other.
     pub fn group(&self) -> String {
         match self.incarnation {
             0 | 1 => self.cluster.clone(),
@@ -24,34 +26,35 @@ impl Identity {
     }
 }
 
-/// What the caller knows about the store it opens.
+/// Whether the store is expected to exist already.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Presence {
-    /// A member that forms or joins: the store may be absent, or be one that the same identity began.
+    /// For a member that is initializing or joining a cluster. The store may be missing, or may
+    /// have been created earlier with the same identity.
     MayBeNew,
-    /// A member that has been part of the cluster: an absent or empty store is an error, because an
-    /// emptied member under its old id would take back what it acknowledged.
+    /// For an existing member. A missing or empty store is an error, because a member that reused
+    /// its ID without its data would go back on the votes and entries that it acknowledged.
     MustExist,
 }
 
 /// Why a store was not opened.
 #[derive(Debug)]
 pub enum OpenError {
-    /// There is no store under an identity that had one.
+    /// The store must exist, but is missing or empty.
     Empty { dir: PathBuf, expected: Identity },
-    /// The store belongs to somebody else.
+    /// The store belongs to another member, cluster or incarnation.
     Foreign {
         dir: PathBuf,
         expected: Identity,
         found: Identity,
     },
-    /// A newer version wrote it.
+    /// A newer version wrote the store.
     NewerFormat {
         dir: PathBuf,
         found: u32,
         supported: u32,
     },
-    /// It cannot be read: damage, another process holding it, or an input/output error.
+    /// The store is corrupt or locked by another process, or an I/O error occurred.
     Unreadable { dir: PathBuf, reason: String },
 }
 

@@ -1,6 +1,11 @@
-//! The log and the vote, as openraft asks for them. All writes go through one writer in the order in
-//! which openraft makes them; nothing is acknowledged before the sync that covers it. How far the log is
-//! committed is not kept: the state says how far it was applied, and the next leader says the rest.
+//! Implements openraft's `RaftLogStorage`, which stores the log and the vote.
+//!
+//! Writes are made in the order in which openraft issues them, and none is acknowledged before it
+//! is synced. The commit index is not stored: after a restart the state machine knows what it
+//! applied, and the leader supplies the rest.
+//!
+//! The store also records when recent entries were appended (`AppendTimes`), so that a new leader
+//! can measure how long the cluster was unavailable.
 
 use std::fmt::Debug;
 use std::io;
@@ -22,11 +27,11 @@ use crate::fail_point::fail_point;
 use crate::platform::rocks::WriteBatch;
 use crate::types::{Ballot, Body, Entry, LogId, Position, Record, Types, Vote};
 
-/// Bytes of entries that one replication request carries at most, so that it fits its time limit and
-/// the receiver's memory. A single larger entry still travels, alone.
+/// The size limit for the entries in one replication request, so that it fits within its timeout
+/// and the receiver's memory. A single larger entry is sent on its own.
 const REPLICATED_BYTES_MAX: usize = 1 << 20;
 
-/// Both the writer and the reader; openraft keeps one of the first and several of the second.
+/// Serves as both the log writer and the log reader. openraft uses one writer and several readers.
 #[derive(Clone)]
 pub(crate) struct LogStore(pub(super) Arc<Disk>);
 
@@ -167,7 +172,8 @@ impl RaftLogReader<Types> for LogStore {
 }
 
 impl LogStore {
-    /// Entries of `range` until `bytes_max` is passed; at least one where there is one.
+    /// Reads the entries in `range`, up to `bytes_max` bytes. The first entry is returned
+    /// regardless of its size.
     fn read(&self, range: impl RangeBounds<u64>, bytes_max: usize) -> io::Result<Vec<Entry>> {
         let start = match range.start_bound() {
             Bound::Included(start) => *start,
@@ -212,21 +218,23 @@ impl LogStore {
     }
 }
 
-/// When this member appended last.
+/// When this member last appended each kind of entry.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Newest {
+    /// The last entry of any kind.
     any: Option<Appended>,
-    /// Not one of a term's first entries.
+    /// The last entry that is neither a leader's blank entry nor a term's opening entry.
     later: Option<Appended>,
-    /// The payload that opens a term.
+    /// The last entry with `Payload::opening` set.
     opening: Option<Appended>,
-    /// The empty entry of the newest term, and of the one before.
+    /// The blank entries of the latest term and of the term before it.
     elected: Option<Appended>,
     elected_before: Option<Appended>,
 }
 
 impl Newest {
-    /// An entry is no older than the one before it, however its lateness was reckoned.
+    /// Clamps `now` to the previous append time, so that the delay estimate cannot make append
+    /// times go backwards.
     fn no_older(&self, now: Moment) -> Moment {
         match &self.any {
             Some(newest)
@@ -261,7 +269,8 @@ impl Newest {
         }
     }
 
-    /// What came in an image was appended elsewhere; the group got on until now at most.
+    /// Records a snapshot installation as an append. Its entries were appended on other members, so
+    /// `now` is an upper bound for their time.
     pub(super) fn note_image(&mut self, last: Option<Position>, now: Moment) {
         self.later = last.map(|last| Appended {
             index: last.index,
@@ -270,22 +279,26 @@ impl Newest {
         });
     }
 
-    /// A truncation forgets an opening that never came about. What else was lost with it stays: a leader without
-    /// quorum appends for less than one election timeout, so the time looks shorter by no more than that.
+    /// Forgets an opening entry that was truncated.
+    ///
+    /// The times of other truncated entries are kept. A leader without a quorum appends for less
+    /// than one election timeout, so they shorten the measured outage by at most that much.
     fn forget_after(&mut self, last: Option<u64>) {
         self.opening.take_if(|opening| Some(opening.index) > last);
     }
 
-    /// Since when nothing was appended, as far as it counts: a term's first entries are no sign that the group gets
-    /// on, but once an opening is applied it has told of the time before it.
+    /// Returns the last append that shows that the cluster was making progress.
+    ///
+    /// The first entries of a term do not show that. An opening entry counts once it is applied,
+    /// because it has then reported the idle time before it.
     pub(super) fn idle_since(&self, applied: Option<u64>) -> Option<&Appended> {
         let opened = self.opening.as_ref();
         let opened = opened.filter(|opening| Some(opening.index) <= applied);
         self.later.iter().chain(opened).max_by_key(|at| at.index)
     }
 
-    /// The append of [`Self::idle_since`], and the newest elections after it. Each shows that there was a majority, also
-    /// when the elected leader died before it opened its term.
+    /// Returns the append from `idle_since`, followed by up to two later elections. Each election
+    /// proves that a quorum existed, even if its winner crashed before opening the term.
     pub(super) fn signs_of_life(&self, applied: Option<u64>) -> Vec<Appended> {
         let known = self.idle_since(applied);
         let elections = self.elected_before.iter().chain(&self.elected);
@@ -326,7 +339,8 @@ mod tests {
         }
     }
 
-    /// Member 1 appends what `leader` leads with, at `now_ms`, and says when that came into being.
+    /// Appends an entry from `leader` on member 1 at `now_ms`, and returns the recorded append
+    /// time.
     async fn append(store: &Store, clock: &AtomicU64, leader: u64, index: u64, now_ms: u64) -> u64 {
         clock.store(now_ms, Ordering::Relaxed);
         let elected = Elected {
@@ -369,7 +383,7 @@ mod tests {
         assert_eq!(
             append(&store, &clock, 2, 2, 18_400).await,
             10_500,
-            "no older"
+            "append times must not go backwards"
         );
         assert_eq!(append(&store, &clock, 1, 3, 19_000).await, 19_000);
         store.disk.arrives_late(0);

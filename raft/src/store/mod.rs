@@ -1,5 +1,12 @@
-//! What is on disk: one RocksDB with a few columns and one write-ahead log, and image files beside it.
-//! Nothing here knows the network.
+//! A member's persistent storage: one RocksDB database, and Raft snapshot files beside it.
+//!
+//! The database has column families for the Raft log, the metadata, the application's state and its
+//! journal (an append-only audit log). They share one write-ahead log (WAL), so a batch that spans
+//! several of them is atomic.
+//!
+//! `Store` opens the directory. `log` and `state` implement openraft's storage traits on top of the
+//! shared `Disk`, and `wal` syncs their writes. `reports` detects a store that was restored from an
+//! old copy. `recover` and `rewrite` modify a store while no member is running on it.
 
 mod clock;
 mod columns;
@@ -32,12 +39,12 @@ pub use self::open::{Store, raise_format};
 pub use self::rewrite::{StateRows, rewrite_state};
 pub(crate) use self::state::StateMachine;
 
-/// When this member appended an entry, by its own clocks.
+/// The index of a log entry and the local time at which this member appended it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Appended {
     pub index: u64,
-    /// The kernel's boot id at that moment; `boottime_ms` compares only within one boot.
+    /// The kernel's boot ID. Values of `boottime_ms` are comparable only within one boot.
     pub boot_id: String,
-    /// CLOCK_BOOTTIME: it runs on through suspend and never jumps.
+    /// `CLOCK_BOOTTIME`, which is monotonic and keeps running during suspend.
     pub boottime_ms: u64,
 }

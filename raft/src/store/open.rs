@@ -1,4 +1,5 @@
-//! Opening a store: whose it is, which format it has, what a crash left half done.
+//! Opens or creates a store: checks its format and owner, and finishes any work that a crash
+//! interrupted.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write};
@@ -24,21 +25,23 @@ use crate::types::Position;
 /// The newest stored format that this build reads.
 const FORMAT: u32 = 2;
 /// The number that a new store gets. Builds of cluster version 1 write stored format 2 under this
-/// number and reject any higher one, so it stays until [`raise_format`].
+/// number and reject any higher one, so it stays until `raise_format`.
 const INITIAL_FORMAT: u32 = 1;
-/// The same number beside the database: an older version may not even be able to open a newer one's columns.
+/// The format number is also kept in a plain file, because an older version may be unable to open a
+/// newer database at all.
 const FORMAT_FILE: &str = "format";
 pub(super) const DATABASE: &str = "db";
 const IMAGES: &str = "images";
 
-/// An open store that no member runs on yet.
+/// An open store that has not been passed to `Member::start` yet.
 pub struct Store {
     pub(crate) disk: Arc<Disk>,
 }
 
 impl Store {
-    /// Opens `dir` for `identity`, ends an image installation that a crash cut short, and checks format
-    /// and owner. The directory is made where it may be new.
+    /// Opens the store in `dir`, checks its format and that it belongs to `identity`, and resumes
+    /// an interrupted snapshot installation. With `Presence::MayBeNew`, creates the store if it is
+    /// missing.
     pub fn open(
         dir: &Path,
         identity: Identity,
@@ -49,7 +52,7 @@ impl Store {
         Self::open_with_clock(dir, identity, presence, fatal, clock)
     }
 
-    /// As [`Store::open`], with clocks of the caller's.
+    /// Like `open`, but with a custom clock.
     pub fn open_with_clock(
         dir: &Path,
         identity: Identity,
@@ -84,7 +87,7 @@ impl Store {
         })
     }
 
-    /// Term and index of the newest entry.
+    /// Returns the term and index of the last log entry.
     pub fn newest(&self) -> Option<(u64, u64)> {
         let last = self.disk.last_log_id().map(Position::from)?;
         Some((last.term, last.index))
@@ -142,7 +145,7 @@ fn check_format(dir: &Path, found: u32) -> Result<(), OpenError> {
     Ok(())
 }
 
-/// Compares format and owner with what is stored, and writes them into a new store.
+/// Checks the stored format and identity. In a new store, writes them instead.
 fn check_owner(
     dir: &Path,
     database: &Database,
@@ -193,7 +196,8 @@ fn prepare_directories(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Written last, so that its presence means that the store was made as a whole.
+/// Writes the format file atomically. A new store writes it last, so its presence means that the
+/// store is complete.
 fn write_format_file(dir: &Path, format: u32) -> io::Result<()> {
     let aside = dir.join("format.new");
     let mut file = File::create(&aside)?;

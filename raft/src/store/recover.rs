@@ -1,6 +1,8 @@
-//! A group that lost its majority for good goes on from one survivor: an entry behind its newest one makes it the only
-//! voter, under a new incarnation, whose certificates those of the old one do not accept. So a lost member that comes
-//! back after all neither leads nor follows, and joins anew.
+//! Recovers a cluster from one surviving member after a permanent loss of the majority.
+//!
+//! Recovery appends a membership entry that makes the survivor the only voter, and increments the
+//! cluster's *incarnation*. Certificates name the incarnation, so a lost member that returns can
+//! neither lead nor follow the survivor, and must join again.
 
 use std::io;
 
@@ -13,8 +15,9 @@ use crate::platform::rocks::WriteBatch;
 use crate::types::{Ballot, Body, Position, Record};
 
 impl Store {
-    /// For a store that no member runs on. The others stay members without a vote until somebody removes them. All or
-    /// nothing of it is on disk when it returns.
+    /// Makes this member the only voter of a new incarnation, in one atomic and durable write. No
+    /// member may be running on the store. The other members remain learners until they are
+    /// removed.
     pub fn recover(self) -> io::Result<()> {
         let disk = &self.disk;
         let mut next = disk.identity.clone();
@@ -53,7 +56,8 @@ impl Store {
         disk.database.sync()
     }
 
-    /// Also one that was not committed: this member may be the only one that still knows of it.
+    /// Returns the latest membership, even if it is uncommitted. This member may be the only one
+    /// left that has it.
     pub fn newest_membership(&self) -> io::Result<Membership> {
         let disk = &self.disk;
         for row in disk

@@ -1,16 +1,24 @@
-//! What others remember of a member. A store that was put back from an older copy looks whole from within: only others
-//! can tell. With it a member would elect a leader that lacks what it acknowledged, and vote twice in a term, so that
-//! acknowledged writes are gone and two lead. Therefore members report to each other, by numbers that only grow, and
-//! one whose store holds a lower number than others have heard takes no part (`member::reports`).
+//! Report numbers, which let peers detect that a member's store was restored from an old copy.
 //!
-//! - A number, not the log's end: that may lawfully come earlier after a truncation, a number never falls.
-//! - A number lies in the write-ahead log behind all that it speaks for, and is synced before anybody hears it. A store
-//!   that holds it holds all of that; one that lacks it has lost something.
-//! - A vote is written with a number of its own, in one batch, and the candidate gets that number with the vote. So who
-//!   makes use of a vote remembers it, in its write-ahead log before the first entry of its term: no entry of that term
-//!   is on its disk without it. The others hear of it at once.
-//! - A member that nobody watches does not count: put back into that time it would else catch up with its own number.
-//! - Entries are reported after a rest at once, and from then on every few seconds: one sync then, and none for an entry.
+//! A restored store looks valid to its own member. That member could vote twice in one term, or
+//! elect a leader that lacks acknowledged entries. The result would be two leaders or lost writes.
+//! Each member therefore sends an increasing number to its peers, the *witnesses*, which store it.
+//! A member whose store has a lower number than a witness has received does not participate in
+//! Raft. `member::reports` runs the protocol.
+//!
+//! - A counter is used instead of the last log ID, because a truncation can legitimately move the
+//!   end of the log backwards.
+//! - A number is written to the WAL after all the data that it covers, and is synced before it is
+//!   sent. A store that has the number also has that data, and a store without it has lost
+//!   something.
+//! - A vote is written atomically with a new number, which the candidate receives with the vote.
+//!   The candidate writes that number to its WAL before the first entry of its term, so no entry of
+//!   the term is on its disk without the number. The other witnesses receive it with the next
+//!   report.
+//! - A member without witnesses does not increment its number. Otherwise a copy from when it was
+//!   the only member would catch up with the number that its later peers hold.
+//! - After an idle period, new entries are reported immediately, and then every few seconds. This
+//!   costs one sync per report and none per entry.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -25,13 +33,14 @@ use crate::types::LogId;
 
 #[derive(Debug, Default)]
 pub(super) struct Reports {
-    /// The newest number in this store, and the log's end that it speaks for.
+    /// The highest number in this store, and the last log ID that has been reported.
     number: u64,
     last: Option<LogId>,
     is_watched: bool,
-    /// The newest that is known to be on disk: others may hear it.
+    /// The highest number that is known to be synced, and can therefore be sent.
     synced: u64,
-    /// The newest of each member; of this one, what others remember and this store lacks.
+    /// The highest number received from each peer. An entry for this member itself is a number that
+    /// a peer reported back and that this store did not have.
     heard: BTreeMap<u64, u64>,
 }
 
@@ -56,9 +65,11 @@ impl Disk {
         self.reports.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Writes `batch` with the next number, which others may hear once a sync that began later has ended.
+    /// Writes `batch` atomically with the next report number, and returns that number. It may be
+    /// sent only after a later sync has completed.
     pub(super) fn write_numbered(&self, mut batch: WriteBatch) -> io::Result<u64> {
-        // Held over the write: a lower number must not be written after a higher one.
+        // Hold the lock during the write, so that a lower number is never written after a higher
+        // one.
         let mut reports = self.reports();
         let number = reports.number + u64::from(reports.is_watched);
         self.database.put_meta(&mut batch, key::REPORT, &number)?;
@@ -72,17 +83,18 @@ impl Disk {
         reports.synced = reports.synced.max(number);
     }
 
-    /// The newest number that others may hear.
+    /// Returns the highest report number that is synced and can be sent.
     pub(crate) fn reported(&self) -> u64 {
         self.reports().synced
     }
 
-    /// Whether there is anybody who remembers.
+    /// Sets whether any peer stores this member's reports.
     pub(crate) fn set_watched(&self, is_watched: bool) {
         self.reports().is_watched = is_watched;
     }
 
-    /// A number that speaks for all that is acknowledged by now.
+    /// Returns a synced report number that covers everything acknowledged so far. Increments the
+    /// number if the log has changed.
     pub(crate) async fn report(&self) -> io::Result<u64> {
         let last = self.last_log_id();
         if self.reports().last != last {
@@ -92,7 +104,7 @@ impl Disk {
         self.number().await
     }
 
-    /// The newest number, once it is on disk.
+    /// Returns the current report number after making sure that it is synced.
     pub(crate) async fn number(&self) -> io::Result<u64> {
         let number = self.reports().number;
         if self.reported() < number {
@@ -102,12 +114,13 @@ impl Disk {
         Ok(number)
     }
 
-    /// True when there are entries that no number speaks for.
+    /// Returns whether the log has changed since the last report.
     pub(crate) fn has_news(&self) -> bool {
         self.reports().last != self.last_log_id()
     }
 
-    /// Keeps what `member` reported, on disk with the next sync. Gives the newest that was known before.
+    /// Stores a report number from `member` and returns the previous highest one. The write is
+    /// durable after the next sync.
     pub(crate) fn hear(&self, member: u64, number: u64) -> io::Result<u64> {
         let mut reports = self.reports();
         let known = reports.heard.get(&member).copied().unwrap_or(0);
@@ -121,18 +134,19 @@ impl Disk {
         Ok(known)
     }
 
-    /// Makes what [`Disk::hear`] kept durable.
+    /// Waits until earlier writes, such as those of `record_peer_report`, are durable.
     pub(crate) async fn sync(&self) -> io::Result<()> {
         self.wal.sync().await
     }
 
-    /// The newest number of `member` that this one remembers.
+    /// Returns the highest report number received from `member`.
     pub(crate) fn heard(&self, member: u64) -> u64 {
         self.reports().heard.get(&member).copied().unwrap_or(0)
     }
 
-    /// `number` is what another member remembers of this one. True when the store holds less than anybody ever said,
-    /// also in an earlier life of this member.
+    /// Returns whether this store is outdated, given the report `number` that a peer holds for this
+    /// member. A higher number is persisted, so the store is still known to be outdated after a
+    /// restart.
     pub(crate) fn recall(&self, number: u64) -> io::Result<bool> {
         let me = self.identity.member;
         if number > self.reports().number {

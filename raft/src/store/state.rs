@@ -1,8 +1,10 @@
-//! The replicated state: entries are applied to the application in memory, and what they changed is
-//! written with `last_applied` in one batch. openraft calls it from one task.
+//! Implements openraft's `RaftStateMachine`. It applies entries to the in-memory application and
+//! writes the changed rows atomically with `last_applied`. openraft calls it from one task.
 //!
-//! In a burst only the journal is written at once, since the next entries change the same rows again. A member that dies
-//! then begins with an older state, as after a power cut, and applies the rest again: that gives the same journal rows.
+//! During a burst of entries only the journal (the application's audit log) is written immediately,
+//! because the next entries are likely to change the same state rows again. A member that crashes
+//! then restarts from an older state, as it would after a power loss. Applying the remaining
+//! entries again produces the same journal rows.
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -27,29 +29,30 @@ use crate::types::{
     Body, Configured, Covered, Elected, ImageMeta, LogId, Record, StoredMembership, Types,
 };
 
-/// Entries of one call share a batch up to about this size.
+/// The approximate size limit of one write batch.
 const BATCH_BYTES: usize = 1 << 20;
-/// With so many entries in the log that are not applied yet, it is a burst.
+/// A backlog of at least this many unapplied entries counts as a burst.
 const BURST: u64 = 8;
-/// The stored state is never more entries behind.
+/// The maximum number of entries by which the stored state may lag.
 const UNWRITTEN_MAX: u64 = 1_000;
 
 pub(crate) struct StateMachine {
     disk: Arc<Disk>,
     application: Box<dyn Application>,
     applied: AppliedRow,
-    /// Entries applied since the state was written.
+    /// The number of entries applied since the state was last written.
     unwritten: u64,
-    /// One of them cannot wait: it began a term, changed the members, pruned the journal or brought state rows itself.
+    /// The state write cannot be deferred, because an entry started a term, changed the membership,
+    /// deleted journal rows or returned state rows itself.
     is_due: bool,
 }
 
-/// How far the state got, in the same batch as the state itself.
+/// The last applied log ID and membership. It is written in the same batch as the state.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct AppliedRow {
     pub(crate) covered: Covered,
-    /// The highest member id that was ever in a configuration. Ids are never used twice, so a lower
-    /// one that is in none has been removed.
+    /// The highest member ID that has ever been in the membership. IDs are never reused, so a lower
+    /// ID that is not in the membership belongs to a removed member.
     pub(crate) member_id_max: u64,
 }
 
@@ -71,7 +74,7 @@ impl AppliedRow {
 }
 
 impl AppliedRow {
-    /// As an image says it, knowing of no fewer members than before.
+    /// Returns a snapshot's row for storing over `before`, without lowering `member_id_max`.
     pub(super) fn installed_over(self, before: &Self) -> Self {
         let member_id_max = self.member_id_max.max(before.member_id_max);
         Self {
@@ -130,7 +133,7 @@ impl StateMachine {
             leader: record.at.leader,
             kind,
         };
-        // A panic would leave a core that looks alive and never applies again.
+        // An uncaught panic would leave a core that looks alive but never applies another entry.
         let applied = catch_unwind(AssertUnwindSafe(|| {
             self.application.apply(&entry, &payload)
         }));
@@ -174,6 +177,7 @@ impl StateMachine {
         Ok(())
     }
 
+    /// Returns whether the state write can be deferred because a burst is in progress.
     fn may_wait(&self) -> bool {
         let appended = self.disk.last_log_id().map_or(0, |last| last.index);
         let applied = self.applied.covered.last.map_or(0, |last| last.index);
@@ -192,7 +196,7 @@ impl StateMachine {
         database.put_meta(batch, key::APPLIED, &self.applied)
     }
 
-    /// For whoever reads or replaces the stored state.
+    /// Writes any deferred state. Must be called before the stored state is read or replaced.
     fn write_state(&mut self) -> io::Result<()> {
         if self.unwritten == 0 {
             return Ok(());
@@ -202,7 +206,7 @@ impl StateMachine {
         self.disk.database.write(batch)
     }
 
-    /// Writes what the entries changed, then answers who proposed them.
+    /// Writes the entries' changes, then sends the replies to their proposers.
     fn commit(
         &mut self,
         mut batch: WriteBatch,
@@ -252,7 +256,7 @@ impl RaftStateMachine<Types> for StateMachine {
     }
 
     async fn get_snapshot_builder(&mut self) -> Builder {
-        // What fails here has tripped the fatal switch, and no image is built.
+        // A failure here is already handled as a fatal error.
         let _ = self.write_state();
         Builder::start(self.disk.clone()).await
     }
@@ -263,7 +267,8 @@ impl RaftStateMachine<Types> for StateMachine {
         let mut rows = off_runtime(move || state_rows(&disk, &arrived))
             .await
             .map_err(io::Error::other)??;
-        // Before anything is replaced: what the application refuses must not lie here in place of what it had.
+        // Restore the application first. A snapshot that it rejects must not replace the stored
+        // state.
         let restored = self.application.restore(&mut rows);
         restored.map_err(|error| self.disk.damaged(error.to_string()))?;
         let disk = self.disk.clone();
@@ -369,7 +374,7 @@ mod tests {
 
         apply(&mut opened(), 0..10).await;
         assert_eq!((stored(), counts().count()), (None, 10));
-        // It has died, and applies them again.
+        // Simulate a crash: reopen the state machine and apply the entries again.
         let mut machine = opened();
         apply(&mut machine, 0..15).await;
         let image = machine.get_snapshot_builder().await.build_snapshot().await;

@@ -1,4 +1,4 @@
-//! openraft's own suite for stores, run on ours. It has no case of ours.
+//! Runs openraft's storage conformance suite against this crate's log store and state machine.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

@@ -1,15 +1,16 @@
-//! The newest entries of the log, in memory. Each is read right after it was written: once for every follower, and once to be
-//! applied.
+//! An in-memory cache of the newest log entries. Each entry is read right after it is written: once
+//! for every follower, and once to be applied.
 
 use std::collections::VecDeque;
 use std::ops::Range;
 
 use crate::types::Entry;
 
-/// As they are stored. More than is under way on the busiest cluster, and less than one replication request may carry.
+/// The cache size, in encoded bytes. It is more than the busiest cluster has in flight, and less
+/// than the limit for one replication request.
 const BYTES_MAX: usize = 256 << 10;
 
-/// Entries without a gap, each with its size.
+/// Consecutive entries, each with its encoded size.
 #[derive(Default)]
 pub(super) struct Tail {
     entries: VecDeque<(Entry, usize)>,
@@ -38,7 +39,7 @@ impl Tail {
         *self = Self::default();
     }
 
-    /// `None` unless all of them are here.
+    /// Returns the entries in `indexes`, or `None` unless all of them are cached.
     pub(super) fn get(&self, indexes: Range<u64>) -> Option<Vec<Entry>> {
         let first = self.entries.front()?.0.log_id.index;
         let place = |index: u64| usize::try_from(index.checked_sub(first)?).ok();
@@ -78,6 +79,6 @@ mod tests {
         assert_eq!(after(&[1, 2, 3, 4], 2..5), Some(vec![2, 3, 4]));
         assert_eq!(after(&[1, 2, 3, 4], 1..3), None, "too old");
         assert_eq!(after(&[1, 2], 2..4), None, "not written yet");
-        assert_eq!(after(&[1, 2, 9], 2..4), None, "an image came between");
+        assert_eq!(after(&[1, 2, 9], 2..4), None, "a snapshot left a gap");
     }
 }

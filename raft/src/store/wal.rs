@@ -1,5 +1,5 @@
-//! Group commit: one thread that syncs the write-ahead log once for everybody who waits.
-//! It writes nothing itself.
+//! Group commit for RocksDB's write-ahead log (WAL). One thread syncs the WAL once for all waiting
+//! writers. Callers write their data first and then request a sync.
 
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -8,11 +8,12 @@ use super::database::Database;
 use crate::fail_point::fail_point;
 use crate::platform::{Sender, Worker, worker};
 
-/// Called once the sync that covers a write has ended.
+/// A callback that receives the result of the sync that covers a write.
 pub(super) type Waiting = Box<dyn FnOnce(io::Result<()>) + Send>;
 
 pub(super) struct Wal {
-    /// `None`: nobody waits, and the file need not be synced.
+    /// The queue of the WAL thread, or `None` once it is closed. A `None` message requests a flush
+    /// without an fsync.
     waiting: Mutex<Option<Sender<Option<Waiting>>>>,
     worker: Mutex<Option<Worker>>,
 }
@@ -22,7 +23,7 @@ impl Wal {
         let (sender, worker) = worker("raft-wal", move |group: Vec<Option<Waiting>>| {
             let waiting: Vec<Waiting> = group.into_iter().flatten().collect();
             match waiting.is_empty() {
-                // One that failed has tripped the fatal switch.
+                // A failed flush is already handled as a fatal error.
                 true => drop(database.flush()),
                 false => sync_for(&database, waiting),
             }
@@ -33,7 +34,8 @@ impl Wal {
         })
     }
 
-    /// Calls `done` after a sync that began after this call. The write it is about must have been made.
+    /// Calls `done` after a sync that starts after this call. The caller must already have written
+    /// its data.
     pub(super) fn sync_then(&self, done: Waiting) {
         let sender = self
             .waiting
@@ -49,20 +51,21 @@ impl Wal {
         }
     }
 
-    /// Has what was written put into the file soon, so that it survives the death of the process.
+    /// Requests a flush to the WAL file without an fsync, so that earlier writes survive a process
+    /// crash.
     pub(super) fn write_soon(&self) {
         let sender = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(sender) = &*sender {
-            // The thread has ended with the store.
+            // This fails only if the store has been closed.
             let _ = sender.send(None);
         }
     }
 
-    /// Waits for such a sync.
+    /// Waits until all earlier writes are synced.
     pub(super) async fn sync(&self) -> io::Result<()> {
         let (sender, receiver) = tokio::sync::oneshot::channel();
         self.sync_then(Box::new(move |result| {
-            // A waiter that gave up needs no answer.
+            // The waiter may have been cancelled.
             let _ = sender.send(result);
         }));
         receiver
@@ -70,7 +73,7 @@ impl Wal {
             .map_err(|_| io::Error::other("the Raft store was closed during a sync"))?
     }
 
-    /// Ends the thread after what is queued, and waits for it.
+    /// Lets the thread finish its queue, then joins it.
     pub(super) fn close(&self) {
         self.waiting
             .lock()
@@ -81,7 +84,7 @@ impl Wal {
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .take();
-        // It has nothing to tell: a failed sync has tripped the fatal switch.
+        // There is no result to check, because a failed sync is already handled as a fatal error.
         if let Some(worker) = worker {
             worker.join();
         }
@@ -113,7 +116,7 @@ mod tests {
     use crate::store::{Identity, Presence, Store};
     use crate::types::{Elected, Entry, EntryPayload, LogId, Types};
 
-    /// The write succeeded and can be read, but the sync that was to cover it failed.
+    /// The write succeeds and is readable, but the sync that should cover it fails.
     #[tokio::test]
     async fn an_entry_whose_sync_failed_is_not_acknowledged() {
         let dir = TempDir::new().unwrap();
@@ -124,7 +127,7 @@ mod tests {
         };
         let fatal = Fatal::new(|_| {});
         let store = Store::open(dir.path(), identity, Presence::MayBeNew, fatal.clone()).unwrap();
-        // Holds the thread between two syncs while the disk fails.
+        // Block the WAL thread between two syncs while the disk fails.
         let (release, held) = channel::<()>();
         let (reached, before) = channel();
         store.disk.wal.sync_then(Box::new(move |_| {

@@ -1,4 +1,5 @@
-//! The CA is replaced while its members work, and whoever holds only the old one's key is nobody.
+//! Tests CA rotation under load. Requests must keep succeeding, and certificates from the old CA
+//! must be rejected afterwards.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -22,7 +23,11 @@ async fn a_ca_is_replaced_under_writes_and_the_old_one_s_key_opens_nothing() {
     let replacing = async {
         for (trusted, shown) in [(&both, old), (&both, &new), (&only, &new)] {
             let answer = ask(&thief.member.peer_client(), "/health").await;
-            assert_eq!(answer.unwrap().0, StatusCode::OK, "until the last step");
+            assert_eq!(
+                answer.unwrap().0,
+                StatusCode::OK,
+                "the old CA is trusted until the last step"
+            );
             for host in &hosts {
                 let credentials = Credentials {
                     authority_pem: trusted.clone(),
@@ -32,7 +37,10 @@ async fn a_ca_is_replaced_under_writes_and_the_old_one_s_key_opens_nothing() {
                 tokio::time::sleep(std::time::Duration::from_millis(100)).await;
             }
             for host in &hosts {
-                eventually("its connections are made anew", || host.member.is_renewed()).await;
+                eventually("the member has replaced its connections", || {
+                    host.member.is_renewed()
+                })
+                .await;
             }
         }
         replaced.store(true, Ordering::Relaxed);
@@ -40,16 +48,20 @@ async fn a_ca_is_replaced_under_writes_and_the_old_one_s_key_opens_nothing() {
     let working = async {
         while !replaced.load(Ordering::Relaxed) {
             let written = hosts[0].member.propose(payload("a", "1"), SOON).await;
-            written.expect("every write is taken");
+            written.expect("every write succeeds");
             let client = hosts[2].member.peer_client();
             let asked = ask(&client, "/health").await;
-            asked.expect("every question is answered");
+            asked.expect("every peer request succeeds");
         }
     };
     tokio::join!(replacing, working);
-    // The connection that it had is gone too.
+    // The connection that was opened with the old certificate is closed too.
     let refused = ask(&thief.member.peer_client(), "/health").await;
     assert!(refused.is_err(), "{refused:?}");
     agree(&[&hosts[0], &hosts[1], &hosts[2]]).await;
-    assert_eq!(hosts[0].member.view().term, term, "nobody was elected");
+    assert_eq!(
+        hosts[0].member.view().term,
+        term,
+        "the rotation caused an election"
+    );
 }

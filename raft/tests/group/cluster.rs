@@ -1,4 +1,5 @@
-//! Three members over real mutual TLS: writes, losses, handoffs, images, membership.
+//! Tests of small clusters over mutual TLS: replication, member failures, leadership transfer, Raft
+//! snapshots and membership changes.
 
 use std::time::Duration;
 
@@ -118,8 +119,8 @@ async fn a_leader_that_shuts_down_hands_over_first() {
     put(&hosts[0], "a", "1").await.unwrap();
     let term = hosts[0].member.view().term;
     hosts.remove(0).member.shutdown().await;
-    // The handoff is over before the old leader is gone, so nobody had to wait for an election.
-    eventually("one of the others leads", || {
+    // The transfer completes before the old leader stops, so no election timeout is needed.
+    eventually("another member is the leader", || {
         hosts
             .iter()
             .any(|host| host.member.view().role == Role::Leader)
@@ -204,7 +205,7 @@ async fn a_learner_far_behind_gets_an_image_and_survives_a_restart() {
     }
     let images = world.store_dir(1).join("images");
     eventually(
-        "an image is built and older ones are gone",
+        "a snapshot is built and older ones are removed",
         || matches!(support::files_in(&images).as_slice(), [one] if one.ends_with(".image")),
     )
     .await;
@@ -227,7 +228,7 @@ async fn a_learner_far_behind_gets_an_image_and_survives_a_restart() {
         .index;
     assert!(
         first_seen > 200,
-        "it was fed entries from {first_seen} on, not an image"
+        "the learner applied entries from {first_seen} instead of installing a snapshot"
     );
     let all = |host: &support::Host| {
         host.member
@@ -260,7 +261,7 @@ async fn a_member_restarts_with_what_it_had() {
     assert_eq!(after.register.rows(), rows);
     leads(&after).await;
     put(&after, "more", "y").await.unwrap();
-    // State and `last_applied` are one batch: nothing is applied a second time.
+    // The state and `last_applied` are written atomically, so no entry is applied twice.
     let first = after.register.0.lock().unwrap().seen[0].index;
     assert_eq!(first, applied + 1);
     let backwards = after.member.journal(&[], &[0xff; 9], 1, true).unwrap();
@@ -299,13 +300,13 @@ async fn a_member_knows_since_when_its_group_did_not_get_on() {
         .propose(Payload::opening(b"open=1".to_vec()), SOON)
         .await
         .unwrap();
-    // It was applied, so it told of the time before it.
+    // An applied opening entry counts, because it has reported the idle time before it.
     let opened = host.member.idle_since().unwrap();
     assert_eq!(opened.index, opening.index);
 
     host.member.shutdown().await;
     let again = world.start(1).await;
-    // The new term's own empty entry does not count.
+    // The new term's blank entry does not count.
     leads(&again).await;
     assert_eq!(again.member.idle_since().as_ref(), Some(&opened));
 

@@ -1,5 +1,5 @@
-//! A member killed with −9 at any moment, and one whose disk fails, lose nothing that they acknowledged.
-//! The member runs in a child process: this test binary, started again.
+//! Tests that no acknowledged write is lost when a member is killed with SIGKILL or its disk fails.
+//! The member runs in a child process, which is another instance of this test binary.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
@@ -20,7 +20,7 @@ const DIR: &str = "RAFT_CRASH_DIR";
 const WRITERS: u64 = 8;
 const ROUNDS: usize = 6;
 
-/// The only entry point of the child; as a test of its own it does nothing.
+/// The entry point of the child process. It does nothing when run as a normal test.
 #[tokio::test(flavor = "multi_thread")]
 async fn child() {
     let Ok(dir) = std::env::var(DIR) else { return };
@@ -38,7 +38,8 @@ async fn child() {
     }
 }
 
-/// Prints a key once it is acknowledged. Values are long enough that files fill up within seconds.
+/// Writes keys forever and prints each one once it is acknowledged. The values are long enough to
+/// fill files within seconds.
 async fn write(member: Member, writer: u64, first: usize) {
     for count in first.. {
         let key = format!("w{writer}-{count}");
@@ -60,7 +61,7 @@ async fn start(dir: &Path, fatal: Fatal) -> (Member, Register) {
     let peers = Peers {
         listener,
         credentials: support::credentials(&authority, CLUSTER, 1),
-        handler: Arc::new(|_, _| unreachable!("it is alone")),
+        handler: Arc::new(|_, _| unreachable!("a single member receives no peer requests")),
         joining: Arc::new(|_| false),
         anonymous_join: false,
         advertised: None,
@@ -84,7 +85,7 @@ async fn start(dir: &Path, fatal: Fatal) -> (Member, Register) {
     )
     .await
     .unwrap();
-    // It has a log from the second round on.
+    // This fails from the second round on, because the cluster is already initialized.
     let _ = member.init(node(1, &address)).await;
     member
         .watch()
@@ -109,7 +110,8 @@ fn spawn(mut command: Command, dir: &Path) -> Child {
         .unwrap()
 }
 
-/// The keys that the child acknowledged, until it printed `enough` of them or ended, and its last words.
+/// Reads the child's output and kills the child after `enough` acknowledgements. Returns the
+/// acknowledged keys and the child's fatal error, if any.
 fn listen(child: &mut Child, enough: usize) -> (Vec<String>, Option<String>) {
     let mut acknowledged = Vec::new();
     for line in BufReader::new(child.stdout.take().unwrap()).lines() {
@@ -122,14 +124,14 @@ fn listen(child: &mut Child, enough: usize) -> (Vec<String>, Option<String>) {
                 .map(|(_, key)| key.to_owned()),
         );
         if acknowledged.len() == enough {
-            // What it prints from now on is lost with the pipe; what was printed counts.
+            // Keep reading until the pipe closes. Every key that was printed counts.
             child.kill().unwrap();
         }
     }
     (acknowledged, None)
 }
 
-/// Every key of `acknowledged` is there when the store is opened again.
+/// Reopens the store and asserts that it contains every acknowledged key.
 async fn check(dir: &Path, acknowledged: &[String]) {
     let fatal = Fatal::new(|reason| panic!("{reason}"));
     let (member, register) = start(dir, fatal).await;
@@ -153,7 +155,7 @@ async fn killed_at_any_moment_nothing_acknowledged_is_lost() {
     let dir = TempDir::new().unwrap();
     let mut acknowledged = Vec::new();
     for round in 0..ROUNDS {
-        // Different depths, through several images and purges.
+        // Kill at a different point in each round, across several snapshots and log purges.
         let enough = 37 + 311 * round;
         let mut child = spawn(Command::new(std::env::current_exe().unwrap()), dir.path());
         let (more, fatal) = listen(&mut child, enough);

@@ -1,5 +1,5 @@
-//! The crate from outside: real openraft, RocksDB, TLS and processes. One binary, because each costs a
-//! link against RocksDB.
+//! Integration tests for the crate's public API, with real openraft, RocksDB, TLS and processes.
+//! They share one binary, because linking RocksDB is slow.
 
 mod support;
 

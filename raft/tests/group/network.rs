@@ -1,4 +1,4 @@
-//! Who reaches what on the member listener, and a network that is cut in every way.
+//! Tests for authentication and authorization on the peer listener, and for network partitions.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -23,7 +23,8 @@ use serde::Serialize;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 
-/// A member with credentials of the test's choice that knows where member 1 of another group listens.
+/// A member outside the test cluster, with credentials chosen by the test. It uses the target's
+/// address for member 1.
 pub struct Stranger {
     pub member: Member,
     _dir: TempDir,
@@ -40,7 +41,7 @@ pub async fn stranger(id: u64, cluster: &str, credentials: Credentials, target: 
     let peers = Peers {
         listener: TcpListener::bind("127.0.0.1:0").await.unwrap(),
         credentials,
-        handler: Arc::new(|_, _| unreachable!("nobody asks a stranger")),
+        handler: Arc::new(|_, _| unreachable!("the outsider receives no requests")),
         joining: Arc::new(|_| false),
         anonymous_join: false,
         advertised: None,
@@ -93,7 +94,7 @@ async fn a_certificate_of_another_ca_is_refused() {
     let mut world = World::new();
     let hosts = world.form(1).await;
     let other = Authority::create(CLUSTER, now()).unwrap();
-    // It would trust us; it is our listener that must refuse.
+    // The outsider trusts our CA, so the rejection must come from our listener.
     let trusting = Credentials {
         authority_pem: world.authority.certificate_pem.clone(),
         ..support::credentials(&other, CLUSTER, 2)
@@ -135,7 +136,8 @@ async fn a_listener_with_the_name_of_another_member_is_not_spoken_to() {
 async fn a_removed_member_is_refused_everywhere() {
     let mut world = World::new();
     let hosts = world.form(3).await;
-    // Two of three suffice for its promotion: it may not know anybody's address yet.
+    // Member 3 can be promoted without its own acknowledgement, so it may not know any addresses
+    // yet.
     agree(&[&hosts[0], &hosts[2]]).await;
     let removed = hosts[2].member.peer_client();
     assert_eq!(ask(&removed, "/health").await.unwrap().0, StatusCode::OK);
@@ -238,7 +240,8 @@ async fn a_host_with_the_token_may_ask_to_join_and_nothing_else() {
     assert!(ask_to_join(address, theirs, get(JOIN), SOON).await.is_err());
 }
 
-/// A network that can be cut while it is used.
+/// A fault injector whose rule can be changed while the cluster runs. It also records every
+/// message.
 #[derive(Default)]
 pub struct Cut {
     rule: Mutex<Option<Rule>>,
@@ -252,7 +255,7 @@ impl Cut {
         *self.rule.lock().unwrap() = rule;
     }
 
-    /// How often a member sent something.
+    /// Returns how many messages of this kind `from` has sent.
     pub fn asked(&self, from: u64, kind: Kind) -> usize {
         let asked = self.asked.lock().unwrap();
         asked.iter().filter(|sent| **sent == (from, kind)).count()
@@ -275,16 +278,16 @@ pub async fn cut_world() -> (World, Arc<Cut>, Vec<Host>) {
     world.faults = Some(cut.clone());
     let hosts = world.form(3).await;
     put(&hosts[0], "a", "1").await.unwrap();
-    // A member that is cut off before it knows that it votes would ask nobody for anything.
+    // A member that is isolated before it learns that it is a voter would never campaign.
     agree(&hosts.iter().collect::<Vec<_>>()).await;
     (world, cut, hosts)
 }
 
-/// The one of members 2 and 3 that leads, with a quorum.
+/// Waits until member 2 or 3 is the leader and has a quorum, and returns it.
 async fn successor(hosts: &[Host]) -> &Host {
     let others = &hosts[1..];
     let leading = |host: &&Host| host.member.view().role == Role::Leader;
-    eventually("one of the other two leads", || {
+    eventually("member 2 or 3 is the leader", || {
         others.iter().any(|host| leading(&host))
     })
     .await;
@@ -311,7 +314,7 @@ async fn a_leader_cut_off_is_replaced_and_comes_back_as_a_follower() {
         Err(WriteError::NotWritten(Unavailable::QuorumLost))
     );
     cut.set(None);
-    eventually("it follows", || {
+    eventually("the old leader is a follower", || {
         hosts[0].member.view().role == Role::Follower
     })
     .await;
@@ -322,7 +325,8 @@ async fn a_leader_cut_off_is_replaced_and_comes_back_as_a_follower() {
     );
 }
 
-/// openraft #2080: its heartbeats arrive, so without the probe interval nobody would ever elect.
+/// The leader's heartbeats still arrive, so without `quorum_loss_probe_interval` the followers
+/// would never start an election.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_is_heard_but_hears_nothing_is_replaced() {
     let (_world, cut, hosts) = cut_world().await;
@@ -339,7 +343,8 @@ async fn a_leader_that_is_heard_but_hears_nothing_is_replaced() {
     agree(&[leader, &hosts[0], &hosts[1], &hosts[2]]).await;
 }
 
-/// Pre-vote: a member that heard nobody for a while must not push the term up and depose the leader.
+/// Pre-vote must keep an isolated member from raising its term and deposing the leader when it
+/// reconnects.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_that_was_cut_off_does_not_disturb_the_leader() {
     let (_world, cut, hosts) = cut_world().await;
@@ -351,7 +356,7 @@ async fn a_follower_that_was_cut_off_does_not_disturb_the_leader() {
             Verdict::Pass
         }
     }));
-    eventually("it asks again and again whether it might win", || {
+    eventually("member 3 sends repeated pre-votes", || {
         cut.asked(3, Kind::PreVote) > 6
     })
     .await;
@@ -391,13 +396,14 @@ async fn a_request_that_is_never_answered_ends_at_its_deadline() {
     assert!(asked.elapsed() < within + Duration::from_millis(300));
 }
 
-/// `new_address`: it would lead, and every request to the leader would be lost.
+/// If such a member became the leader, every request forwarded to it would be lost.
 #[tokio::test(flavor = "multi_thread")]
 async fn new_address_who_cannot_be_called_is_not_elected() {
     let mut world = World::new();
     let hosts = world.form(3).await;
     agree(&[&hosts[0], &hosts[1], &hosts[2]]).await;
-    // Nobody listens there, and the others believe it as if member 2 had said so itself.
+    // Give the others an address for member 2 that has no listener, as if member 2 had announced
+    // it.
     let nowhere = "127.0.0.1:1";
     for host in [&hosts[0], &hosts[2]] {
         host.member.peer_client().learn(2, nowhere);
@@ -406,18 +412,21 @@ async fn new_address_who_cannot_be_called_is_not_elected() {
     let mut view = hosts[1].member.watch();
     let elected = view.wait_for(|now| now.role == Role::Leader);
     let elected = tokio::time::timeout(SOON, elected).await;
-    assert!(elected.is_err(), "the third member cannot ask it anything");
+    assert!(
+        elected.is_err(),
+        "member 2 was elected although member 3 cannot connect to it"
+    );
     hosts[2].member.peer_client().learn(2, &hosts[1].address);
     let mut view = hosts[1].member.watch();
     let led = view.wait_for(|now| now.leader.is_some_and(|leader| leader != 1));
     let led = tokio::time::timeout(LATE, led).await;
     assert!(
         led.is_ok(),
-        "as soon as it can be called again there is a leader"
+        "no leader was elected after member 2 became reachable"
     );
 }
 
-/// A host that was removed may still hold the CA's key.
+/// A removed host may still hold the CA key and issue itself a certificate in a member's name.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_members_name_with_another_key_is_refused() {
     let mut world = World::new();
@@ -450,7 +459,7 @@ async fn a_members_name_with_another_key_is_refused() {
     }
 }
 
-/// As of followers whose disks are busy, or that are far away.
+/// Simulates followers that are distant or have busy disks.
 #[tokio::test(flavor = "multi_thread")]
 async fn entries_that_take_longer_than_a_heartbeat_are_committed() {
     let (_world, cut, hosts) = cut_world().await;

@@ -1,4 +1,5 @@
-//! A member that was put back from an older copy of its directory takes no part, and nothing back.
+//! Tests that a member restored from an old copy of its directory does not participate in Raft, so
+//! that no acknowledged write is lost. Also tests recovery from a single surviving member.
 
 use std::fs;
 use std::path::Path;
@@ -45,7 +46,8 @@ async fn becomes(host: &Host, wanted: Participation) {
     assert!(became.is_ok(), "member {id} is not {wanted:?}");
 }
 
-/// Through whoever leads.
+/// Writes a value through whichever host is the leader, and retries until the write is
+/// acknowledged.
 async fn acknowledged(hosts: &[&Host], key: &str, value: &str) {
     let written = async {
         loop {
@@ -57,7 +59,9 @@ async fn acknowledged(hosts: &[&Host], key: &str, value: &str) {
             sleep(std::time::Duration::from_millis(20)).await;
         }
     };
-    timeout(LATE, written).await.expect("somebody leads");
+    timeout(LATE, written)
+        .await
+        .expect("a leader accepts the write");
 }
 
 async fn shut_down(hosts: &[&Host]) {
@@ -67,7 +71,8 @@ async fn shut_down(hosts: &[&Host]) {
     }
 }
 
-/// The case `restored_member`: with the old store it would elect a leader that lacks the revocation.
+/// Restores member 3 from a copy that predates a write which member 2 missed. If member 3 could
+/// vote, the two could elect a leader without that write.
 async fn is_not_trusted(running: bool) {
     let mut world = World::new();
     let [first, second, mut third] = <[Host; 3]>::try_from(world.form(3).await).ok().unwrap();
@@ -87,12 +92,12 @@ async fn is_not_trusted(running: bool) {
         becomes(&third, Participation::Outdated).await;
         third.member.shutdown().await;
     }
-    // From its own directory as well, once it knows.
+    // The member is still outdated after a plain restart.
     let third = world.start(3).await;
     let second = world.start(2).await;
     acknowledged(&[&first, &second], "after", "it").await;
     becomes(&third, Participation::Outdated).await;
-    eventually("the others hold all", || {
+    eventually("members 1 and 2 have the same rows", || {
         first.register.rows() == second.register.rows()
     })
     .await;
@@ -131,7 +136,7 @@ async fn two_of_three_from_one_night_do_not_elect_each_other() {
     shut_down(&[&first, &second, &third]).await;
 }
 
-/// Reports get lost while it is set.
+/// Makes progress reports fail while the flag is set.
 struct Deaf(AtomicBool);
 
 impl Faults for Deaf {
@@ -143,7 +148,8 @@ impl Faults for Deaf {
     }
 }
 
-/// openraft's core dies of a follower that holds less than it acknowledged.
+/// The leader must not pass the conflict on to openraft, whose core panics if a follower has lost
+/// acknowledged entries.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_lives_on_when_a_follower_forgot_what_it_never_reported() {
     let deaf = Arc::new(Deaf(AtomicBool::new(false)));
@@ -163,7 +169,7 @@ async fn a_leader_lives_on_when_a_follower_forgot_what_it_never_reported() {
     shut_down(&[&first, &second, &third]).await;
 }
 
-/// Its configuration names nobody whom it could ask.
+/// The copy's membership contains no peers, so the startup check has no one to ask.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_copy_from_when_a_member_was_alone_leads_nobody_for_long() {
     let mut world = World::new();
@@ -178,8 +184,8 @@ async fn a_copy_from_when_a_member_was_alone_leads_nobody_for_long() {
     first.member.shutdown().await;
     let first = put_back(&mut world, 1, &kept).await;
     becomes(&first, Participation::Outdated).await;
-    // It may have elected itself before it heard of the others; then it ends.
-    eventually("it does not lead", || {
+    // The member may elect itself before a peer contacts it. It must then stop with a fatal error.
+    eventually("member 1 is not the leader or has failed", || {
         first.member.view().role != Role::Leader || !first.failures.lock().unwrap().is_empty()
     })
     .await;
@@ -209,7 +215,8 @@ async fn all_members_start_at_once_without_a_person() {
     shut_down(&[&first, &second, &third]).await;
 }
 
-/// After the loss of a majority for good one survivor goes on, with all that it holds; who comes back is a stranger.
+/// After a permanent loss of the majority, the survivor keeps all its data and rejects the old
+/// members if they return.
 #[tokio::test(flavor = "multi_thread")]
 async fn one_survivor_goes_on_alone_and_the_lost_ones_cannot_come_back() {
     let mut world = World::new();
@@ -227,7 +234,10 @@ async fn one_survivor_goes_on_alone_and_the_lost_ones_cannot_come_back() {
         Store::open(&world.store_dir(3), owner, Presence::MustExist, fatal)
     };
     open(1).unwrap().recover().unwrap();
-    assert!(open(1).is_err(), "it is another member from now on");
+    assert!(
+        open(1).is_err(),
+        "the store must belong to the new incarnation"
+    );
 
     let lost = [world.start(1).await, world.start(2).await];
     world.incarnation = 2;
@@ -235,8 +245,9 @@ async fn one_survivor_goes_on_alone_and_the_lost_ones_cannot_come_back() {
     leads(&survivor).await;
     assert_eq!(survivor.register.rows()[&b"kept"[..]], b"=yes");
     put(&survivor, "after", "yes").await.unwrap();
-    // The two are a majority of what they remember, and lead each other; the survivor hears nothing of it.
-    eventually("the lost ones have a leader", || {
+    // Members 1 and 2 are a majority of the old membership and elect their own leader. This must
+    // not affect the survivor.
+    eventually("members 1 and 2 elect a leader", || {
         lost.iter()
             .any(|host| host.member.view().role == Role::Leader)
     })

@@ -1,4 +1,4 @@
-//! Whose store is opened, which format, and what a damaged or failing disk does.
+//! Tests for opening a store: ownership and format checks, corrupt snapshots and fatal errors.
 
 use std::fs;
 
@@ -45,7 +45,7 @@ fn an_emptied_store_is_refused_under_an_identity_that_had_one() {
     assert_eq!(
         files_in(dir.path()),
         Vec::<String>::new(),
-        "refusing leaves nothing behind"
+        "a failed open must not create files"
     );
     drop(open(&dir, identity(1), Presence::MayBeNew).unwrap());
     fs::remove_dir_all(dir.path().join("db")).unwrap();

@@ -1,5 +1,5 @@
-//! A small application and a cluster of real members in one process, over real mutual TLS on loopback.
-//! No test lives here.
+//! Shared fixtures: a small key-value application, and a cluster of real members that run in one
+//! process and connect over mutual TLS on loopback.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -22,26 +22,28 @@ use tokio::net::TcpListener;
 pub const CLUSTER: &str = "paper";
 pub const SOON: Duration = Duration::from_secs(5);
 pub const LATE: Duration = Duration::from_secs(30);
-/// Slower than production: the tests share two cores with whatever else runs.
+/// Slower than production, because the tests may share two cores with other work.
 pub const TIMING: Timing = Timing {
     heartbeat_ms: 100,
     election_min_ms: 500,
     election_max_ms: 1_000,
 };
 
-/// Not a key of any test: the index of the newest entry, written with what the entry changed.
+/// A reserved key that stores the last applied index, written together with each entry's changes.
 const NEWEST: &[u8] = b"\0newest";
 
-/// Keeps the newest value of each key and every entry it saw.
+/// The state of the test application: the value of each key, and every entry that it has applied.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Book {
-    /// As it was restored, and then as applied: an entry that comes twice, or after a gap, is seen by it.
+    /// The last applied index, which survives a restore. It detects an entry that is skipped or
+    /// applied twice.
     pub newest: Option<u64>,
     pub rows: BTreeMap<Vec<u8>, Vec<u8>>,
     pub seen: Vec<EntryContext>,
     pub restores: usize,
 }
 
+/// The test application. A payload `key=value` sets a key, and the key `panic` makes it panic.
 #[derive(Clone, Default)]
 pub struct Register(pub Arc<Mutex<Book>>);
 
@@ -53,7 +55,10 @@ impl Register {
 
 impl Application for Register {
     fn apply(&mut self, entry: &EntryContext, payload: &[u8]) -> Applied {
-        assert!(!payload.starts_with(b"panic="), "as it was told");
+        assert!(
+            !payload.starts_with(b"panic="),
+            "the test requested a panic"
+        );
         let mut book = self.0.lock().unwrap();
         if let Some(newest) = book.newest.replace(entry.index) {
             assert_eq!(entry.index, newest + 1, "applied twice, or with a gap");
@@ -104,7 +109,7 @@ impl Application for Register {
     }
 }
 
-/// One member and what belongs to it.
+/// A running member with its application and the fatal errors that it has reported.
 pub struct Host {
     pub member: Member,
     pub register: Register,
@@ -112,13 +117,14 @@ pub struct Host {
     pub failures: Arc<Mutex<Vec<String>>>,
 }
 
+/// The CA, directories and settings from which a test starts its members.
 pub struct World {
     pub dir: TempDir,
     pub authority: Authority,
     pub images: ImagePolicy,
     pub timing: Timing,
     pub faults: Option<Arc<dyn Faults>>,
-    /// Grows with each recovery.
+    /// A test increments this after recovering the cluster from one member.
     pub incarnation: u64,
     addresses: BTreeMap<u64, String>,
 }
@@ -144,7 +150,7 @@ impl World {
         self.dir.path().join(format!("member-{id}"))
     }
 
-    /// Starts a member, again at its old address when it had one.
+    /// Starts a member. A restarted member reuses its previous address.
     pub async fn start(&mut self, id: u64) -> Host {
         let wanted = self
             .addresses
@@ -189,14 +195,14 @@ impl World {
         }
     }
 
-    /// Members 1 to `count`, all voters; 1 leads.
+    /// Starts a cluster with voters 1 to `count` and member 1 as the leader.
     pub async fn form(&mut self, count: u64) -> Vec<Host> {
         let first = self.start(1).await;
         first.member.init(node(1, &first.address)).await.unwrap();
         self.grow(first, count).await
     }
 
-    /// The same from a member that is alone.
+    /// Adds voters 2 to `count` to the single-member cluster of `first`.
     pub async fn grow(&mut self, first: Host, count: u64) -> Vec<Host> {
         leads(&first).await;
         let mut hosts = vec![first];
@@ -214,7 +220,7 @@ impl World {
     }
 }
 
-/// A certificate must be valid while the test runs.
+/// Returns the real time, because certificates must be valid while the test runs.
 #[expect(
     clippy::disallowed_methods,
     reason = "TLS compares with the real clock"
@@ -266,14 +272,14 @@ pub async fn put(host: &Host, key: &str, value: &str) -> Result<Reply, WriteErro
 
 pub async fn leads(host: &Host) {
     let id = host.member.id();
-    eventually("it leads with a quorum", || {
+    eventually("the member is the leader and has a quorum", || {
         let view = host.member.view();
         view.leader == Some(id) && view.leads_within(Duration::from_secs(1))
     })
     .await;
 }
 
-/// All of them have applied what the first has, and hold the same rows.
+/// Waits until all hosts have caught up with the first, and asserts that they have the same rows.
 pub async fn agree(hosts: &[&Host]) {
     let index = hosts[0].member.read_index(LATE).await.unwrap();
     for host in hosts {
@@ -287,7 +293,7 @@ pub async fn agree(hosts: &[&Host]) {
     }
 }
 
-/// For what announces itself by no event.
+/// Polls `check` until it is true, for conditions that have no notification. Panics on timeout.
 pub async fn eventually(what: &str, mut check: impl FnMut() -> bool) {
     let deadline = tokio::time::Instant::now() + LATE;
     while !check() {
@@ -306,7 +312,7 @@ pub fn files_in(dir: &Path) -> Vec<String> {
         .collect()
 }
 
-/// The port was free a moment ago; its last user may still be closing it.
+/// Binds `address` with retries, because the previous listener may still be closing.
 async fn bind(address: &str) -> TcpListener {
     let deadline = tokio::time::Instant::now() + LATE;
     loop {
@@ -318,7 +324,7 @@ async fn bind(address: &str) -> TcpListener {
     }
 }
 
-/// Says who was asked what by whom.
+/// Returns a handler that responds with its member ID, the request path and the caller's identity.
 fn echo(id: u64) -> Handler {
     Arc::new(move |identity: PeerIdentity, request| {
         Box::pin(async move {

@@ -1,4 +1,4 @@
-//! How RocksDB is set up: small. Which columns there are, the module above says.
+//! RocksDB options, tuned for low memory use.
 
 use std::path::Path;
 
@@ -6,24 +6,25 @@ use rocksdb::{
     BlockBasedOptions, Cache, ColumnFamilyDescriptor, DB, DBRecoveryMode, LogLevel, Options,
 };
 
-/// Of all columns, in bytes. Little is stored here, and the memory of the host is for the database that is updated.
+/// The total for all column families, in bytes. The store is small, and the host's memory belongs
+/// to the managed database.
 const WRITE_BUFFERS: usize = 4 << 20;
 const COLUMN_WRITE_BUFFER: usize = 2 << 20;
 const BLOCK_CACHE: usize = 1 << 20;
 const WAL_MAX: u64 = 4 << 20;
-/// RocksDB's own text log, which would otherwise grow for ever.
+/// The size limit for RocksDB's info log, which would otherwise grow without bound.
 const TEXT_LOG_MAX: usize = 1 << 20;
 
-/// Opens the database with all columns; `create` makes it where there is none.
+/// Opens the database with all column families. If `create` is true, a missing database is created.
 pub(super) fn open(path: &Path, create: bool) -> Result<DB, rocksdb::Error> {
     let mut options = Options::default();
     options.create_if_missing(create);
     options.create_missing_column_families(create);
     options.set_paranoid_checks(true);
-    // Tolerates a torn last record, which was never acknowledged, and refuses damage anywhere else.
+    // Tolerate a torn last record, which was never acknowledged. Fail on corruption anywhere else.
     options.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
-    // A write only fills a buffer. Our own thread (`store::wal`) writes it to the file and syncs that: on a busy disk this
-    // takes longer than a heartbeat may, and consensus must not wait for it.
+    // A write only fills a buffer, which the `store::wal` thread flushes and syncs. On a busy disk
+    // that takes longer than a heartbeat interval, so the Raft core must not wait for it.
     options.set_manual_wal_flush(true);
     options.set_db_write_buffer_size(WRITE_BUFFERS);
     options.set_max_total_wal_size(WAL_MAX);
@@ -41,7 +42,8 @@ pub(super) fn open(path: &Path, create: bool) -> Result<DB, rocksdb::Error> {
         blocks.set_block_cache(&cache);
         let mut options = Options::default();
         options.set_write_buffer_size(COLUMN_WRITE_BUFFER);
-        // With two, every write waits whenever one fills before the other is on disk. Their sum is bounded above.
+        // With only two buffers, writes stall whenever one fills before the other is flushed.
+        // `WRITE_BUFFERS` still limits the total.
         options.set_max_write_buffer_number(4);
         options.set_block_based_table_factory(&blocks);
         ColumnFamilyDescriptor::new(name, options)

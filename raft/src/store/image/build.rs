@@ -1,4 +1,5 @@
-//! Building an image from a consistent view of the database while entries go on being applied.
+//! Builds a Raft snapshot from a point-in-time view of the database, while entries continue to be
+//! applied.
 
 use std::fs::{self, File};
 use std::io;
@@ -22,28 +23,30 @@ use crate::types::{Elected, Types};
 
 type Built = Snapshot<Elected, u64, crate::application::Node, ImageFile>;
 
-/// A view of the state that later entries do not touch, and the file that is being made of it.
+/// A snapshot build that is running on a background thread.
 pub(crate) struct Builder {
     result: Option<oneshot::Receiver<io::Result<Pointer>>>,
     disk: Arc<Disk>,
 }
 
 impl Builder {
-    /// Takes the view before it returns; a thread of its own then writes the file.
+    /// Starts the build. Returns once the thread has taken its view of the database, so that later
+    /// entries are not included.
     pub(crate) async fn start(disk: Arc<Disk>) -> Self {
         let (taken_sender, taken) = oneshot::channel();
         let (sender, result) = oneshot::channel();
         let worker = disk.clone();
         let spawned = apart("raft-image", move || {
             let built = build(&worker, taken_sender);
-            // Before the answer, so that nobody who has it finds the database still in use here.
+            // Release the database before sending the result, so that the receiver can close it.
             drop(worker);
-            // openraft dropped the builder: the file is swept at the next open.
+            // If openraft dropped the builder, the file is removed when the store is next opened.
             let _ = sender.send(built);
         });
         match spawned {
             Ok(()) => {
-                // An error means that the thread failed before it took the view; `result` says how.
+                // An error means that the thread failed before taking the view. `result` reports
+                // why.
                 let _ = taken.await;
                 Self {
                     result: Some(result),
@@ -82,8 +85,8 @@ impl RaftSnapshotBuilder<Types> for Builder {
     }
 }
 
-/// Makes `pointer` the current image, unless a newer one was installed meanwhile. Durable before the
-/// older image goes and, when it returns, before the log behind it is purged.
+/// Makes `pointer` the current snapshot, unless a newer one was installed in the meantime. The
+/// pointer is synced before the old file is removed and before openraft purges the log.
 fn adopt(disk: &Disk, pointer: Pointer) -> io::Result<Pointer> {
     let mut current = disk.image.lock().unwrap_or_else(PoisonError::into_inner);
     if let Some(newer) = current.as_ref()
@@ -116,7 +119,7 @@ fn write(disk: &Disk, taken: oneshot::Sender<()>) -> io::Result<Pointer> {
     let database = disk.database.raw();
     let view = database.snapshot();
     disk.log_bytes.store(0, Ordering::Relaxed);
-    // The builder was dropped: the image is of no use, but writing it does no harm either.
+    // If the builder was dropped, the snapshot is not needed, but writing it is harmless.
     let _ = taken.send(());
 
     let applied = view

@@ -1,8 +1,13 @@
-//! The bytes of an image: a magic, a header, rows, a count. Which rows belong into it is not decided here.
+//! Reads and writes the Raft snapshot file format.
 //!
-//! `AEGISIMG` · format (u32) · header length (u32) · header (MessagePack, named) · per row: column (u8, 1
-//! state, 2 journal) · key length (u32) · value length (u32) · key · value · at the end: 0 (u8) · number of
-//! rows (u64). Numbers are little-endian. The SHA-256 over all of it travels beside the file.
+//! ```text
+//! preamble  "AEGISIMG", format (u32), header length (u32)
+//! header    AppliedRow, as MessagePack with named fields
+//! each row  column (u8: 1 state, 2 journal), key length (u32), value length (u32), key, value
+//! trailer   0 (u8), row count (u64)
+//! ```
+//!
+//! Integers are little-endian. The SHA-256 of the whole file is stored and sent separately.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
@@ -20,7 +25,8 @@ const FORMAT: u32 = 1;
 const END: u8 = 0;
 const COLUMNS: [(u8, &str); 2] = [(1, STATE), (2, JOURNAL)];
 const BUFFER: usize = 64 << 10;
-/// No row and no header comes near it; a greater length is damage, and must not be allocated.
+/// The maximum length of a key, value or header. Real ones are far smaller, so a greater length
+/// indicates corruption and must not be allocated.
 const LENGTH_MAX: u32 = 64 << 20;
 
 pub(super) struct Writer {
@@ -65,7 +71,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Writes the end and syncs the file. Gives its length and checksum.
+    /// Writes the trailer and syncs the file. Returns the file's length and checksum.
     pub(super) fn finish(mut self) -> io::Result<(u64, [u8; 32])> {
         self.put(&[END])?;
         self.put(&self.rows.to_le_bytes())?;
@@ -81,7 +87,7 @@ impl Writer {
     }
 }
 
-/// Reads an image whose checksum was compared before.
+/// Reads a snapshot file. The caller is responsible for verifying the checksum first.
 pub(super) struct Reader {
     file: BufReader<File>,
     rows: u64,
@@ -119,7 +125,7 @@ impl Reader {
         })
     }
 
-    /// The next row; `None` at the end, whose count must agree.
+    /// Returns the next row, or `None` at the trailer. Fails if the trailer's row count is wrong.
     pub(super) fn row(&mut self) -> io::Result<Option<Row>> {
         let [tag] = grant(&mut self.file)?;
         if tag == END {
@@ -154,7 +160,8 @@ impl Reader {
     }
 }
 
-/// Reads it from end to end: false when it is no image that this version understands, whatever its checksum.
+/// Parses the whole file and returns whether it is a snapshot that this version can read. Does not
+/// check the checksum.
 pub(super) fn is_readable(path: &Path) -> io::Result<bool> {
     let whole = || {
         let mut reader = Reader::open(path)?;
@@ -168,7 +175,7 @@ pub(super) fn is_readable(path: &Path) -> io::Result<bool> {
     }
 }
 
-/// The bytes are wrong, and the disk is not.
+/// Distinguishes invalid file contents from an I/O failure.
 fn is_damage(error: &io::Error) -> bool {
     matches!(
         error.kind(),
@@ -176,7 +183,7 @@ fn is_damage(error: &io::Error) -> bool {
     )
 }
 
-/// Length and SHA-256 of a file.
+/// Returns the length and SHA-256 of a file.
 pub(super) fn digest(path: &Path) -> io::Result<(u64, [u8; 32])> {
     let mut file = File::open(path)?;
     let mut digest = Sha256::new();
@@ -196,7 +203,7 @@ fn take_long(file: &mut impl Read, length: u32) -> io::Result<Vec<u8>> {
             "a length of {length} bytes exceeds the limit"
         )));
     }
-    // Grows with what is there, not with what is promised.
+    // Grow the buffer as data is read, instead of trusting the declared length.
     let mut bytes = Vec::new();
     file.take(length.into()).read_to_end(&mut bytes)?;
     if bytes.len() < length as usize {

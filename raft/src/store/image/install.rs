@@ -1,5 +1,8 @@
-//! Installing an image: the columns are replaced by its rows. A marker says so from before the first
-//! change to after the last, so that a crash anywhere between is made good at the next open.
+//! Installs a Raft snapshot by replacing the state and journal columns with its rows.
+//!
+//! The replacement takes several write batches. A durable marker is set before the first and
+//! cleared with the last, so that an installation interrupted by a crash is redone when the store
+//! is next opened.
 
 use std::fs;
 use std::io;
@@ -16,10 +19,10 @@ use crate::durable::sync_directory;
 use crate::fail_point::fail_point;
 use crate::platform::rocks::WriteBatch;
 
-/// Rows are written in batches of about this size: small against the memory that a member may use.
+/// The approximate size of each write batch, which keeps memory use low.
 const BATCH_BYTES: usize = 1 << 20;
 
-/// The rows of `image` from which the application is restored, once the whole of it was found undamaged.
+/// Verifies the snapshot's checksum and returns its state rows, for restoring the application.
 pub(in crate::store) fn state_rows(
     disk: &Disk,
     image: &ImageFile,
@@ -38,9 +41,11 @@ pub(in crate::store) fn state_rows(
     }))
 }
 
-/// Replaces the state by `image`, which the application has been restored from. Gives what the image covers.
+/// Replaces the stored rows with the snapshot's and returns the new applied state. The application
+/// must already have been restored from this snapshot.
 pub(in crate::store) fn install(disk: &Disk, image: &ImageFile) -> io::Result<AppliedRow> {
-    // Held to the end, so that a build that ends meanwhile does not sweep the file away.
+    // Hold the lock throughout, so that a concurrent build does not delete this file when it
+    // finishes.
     let mut current = disk.image.lock().unwrap_or_else(PoisonError::into_inner);
     let covered = Reader::open(&image.path)?.applied.covered;
     let pointer = Pointer {
@@ -68,7 +73,7 @@ pub(in crate::store) fn install(disk: &Disk, image: &ImageFile) -> io::Result<Ap
     Ok(applied)
 }
 
-/// Ends an installation that a crash cut short.
+/// Completes an installation that a crash interrupted.
 pub(in crate::store) fn resume(disk: &Disk) -> io::Result<()> {
     let Some(pointer) = disk.database.meta::<Pointer>(key::INSTALLING)? else {
         return Ok(());
@@ -88,7 +93,8 @@ pub(in crate::store) fn resume(disk: &Disk) -> io::Result<()> {
     Ok(())
 }
 
-/// May be repeated from its beginning at any time while the marker stands.
+/// Rewrites both columns from the snapshot and clears the marker. It is safe to repeat while the
+/// marker is set.
 fn replace(disk: &Disk, pointer: &Pointer) -> io::Result<AppliedRow> {
     let database = &disk.database;
     let mut batch = WriteBatch::default();
@@ -109,7 +115,8 @@ fn replace(disk: &Disk, pointer: &Pointer) -> io::Result<AppliedRow> {
     database.put_meta(&mut batch, key::APPLIED, &applied)?;
     database.put_meta(&mut batch, key::IMAGE, pointer)?;
     database.delete_meta(&mut batch, key::INSTALLING)?;
-    // An entry that is appended meanwhile is as new.
+    // This may overwrite the time of a concurrent append, which is harmless because both are
+    // current.
     let mut newest = disk.appended();
     newest.note_image(applied.covered.last, disk.clock().now());
     newest.put(database, &mut batch)?;

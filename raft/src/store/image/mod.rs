@@ -1,5 +1,11 @@
-//! Images: the rows of the application's columns at one index, as one file with a checksum. They are
-//! streamed in both directions and never held in memory. (openraft and others call them snapshots.)
+//! Raft snapshots. A snapshot is one checksummed file with the application's state and journal rows
+//! at one log index. It is always streamed and never held in memory.
+//!
+//! `build` writes a snapshot from the database, `receive` assembles one from the leader's chunks,
+//! and `install` replaces the stored rows with its contents. `format` defines the file layout. A
+//! `SnapshotPointer` in the `meta` column names the current file.
+//!
+//! Stored file names, keys, URL paths and fail point labels call a snapshot an "image".
 
 mod build;
 mod format;
@@ -26,7 +32,7 @@ pub(crate) use self::receive::{Chunk, Inbox, ReceiveError};
 use super::disk::Disk;
 use crate::types::{Covered, ImageMeta};
 
-/// Names the current image in the `meta` column.
+/// Describes the current snapshot file. It is stored in the `meta` column.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Pointer {
     pub(crate) file: String,
@@ -35,7 +41,7 @@ pub(crate) struct Pointer {
     pub(crate) covered: Covered,
 }
 
-/// An image on this disk: what openraft passes between the state machine and the network.
+/// A snapshot file on the local disk. openraft passes it between the state machine and the network.
 #[derive(Debug, Clone)]
 pub(crate) struct ImageFile {
     pub(crate) path: PathBuf,
@@ -57,14 +63,14 @@ impl Pointer {
     }
 }
 
-/// Reads the whole file and compares its checksum.
+/// Reads the whole file and returns whether its length and checksum match.
 pub(crate) fn verify(image: &ImageFile) -> io::Result<bool> {
     let (bytes, sha256) = format::digest(&image.path)?;
     Ok(bytes == image.bytes && sha256 == image.sha256)
 }
 
-/// Drops a pointer whose file is missing or damaged, so that openraft has a new image built from the
-/// state, which is whole, and removes files that no pointer names.
+/// Removes every file except the current snapshot. If that one is missing or corrupt, also deletes
+/// its pointer, so that openraft builds a new snapshot from the intact state.
 pub(super) fn sweep(disk: &Disk) -> io::Result<()> {
     let mut current = disk.image();
     if let Some(pointer) = &current
@@ -101,8 +107,8 @@ fn remove_all_but(dir: &Path, keep: Option<&str>) -> io::Result<()> {
     Ok(())
 }
 
-/// Removes the images before `current`, but neither what is being received nor what is being built.
-/// A file that another task still sends stays readable through its descriptor.
+/// Removes all finished snapshots except `current`, but not files that are being received or built.
+/// A transfer of a removed file fails at its next chunk and restarts with the current snapshot.
 fn remove_older(disk: &Disk, current: &Pointer) -> io::Result<()> {
     for entry in fs::read_dir(&disk.images)? {
         let entry = entry?;
@@ -115,7 +121,8 @@ fn remove_older(disk: &Disk, current: &Pointer) -> io::Result<()> {
     Ok(())
 }
 
-/// The name of an image of what `covered` says; equal coverage gives equal bytes.
+/// Returns the file name for a snapshot. Snapshots with the same last log ID have the same
+/// contents.
 fn file_name(covered: &Covered) -> String {
     match covered.last {
         Some(at) => format!("{:020}-{}.image", at.index, at.term),

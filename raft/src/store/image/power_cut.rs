@@ -1,5 +1,8 @@
-//! The power is cut while an image is installed, and after one was built: whoever opens the store next finds the old state
-//! or the new one, whole. A store that says that an image is being installed cannot be opened without that image.
+//! Tests power loss while a Raft snapshot is being installed, and after one is built. The reopened
+//! store must contain either the complete old state or the complete new one.
+//!
+//! The snapshot file must be durable before the installation marker is, because a store with the
+//! marker cannot be opened without the file.
 
 use std::fs;
 use std::path::Path;
@@ -11,7 +14,8 @@ use super::{Chunk, install};
 use crate::durable::power;
 use crate::fail_point;
 
-/// A copy of the store as a power cut would leave it now; of its database, whose syncs are RocksDB's own, all that is there.
+/// Copies the store as a power loss would leave it. The database is copied in full, because
+/// RocksDB's own syncs are not tracked.
 fn cut(store: &Path) -> TempDir {
     let after = TempDir::new().unwrap();
     for name in ["db", "images"] {

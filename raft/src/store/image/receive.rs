@@ -1,5 +1,5 @@
-//! Receiving an image in chunks into a file. Chunks name the whole image by its checksum, so a transfer
-//! that was cut goes on where it stopped. Nothing is installed here.
+//! Receives a Raft snapshot in chunks and writes it to a file, which `install` then applies. Each
+//! chunk identifies its snapshot by checksum, so an interrupted transfer can resume.
 
 use std::fmt;
 use std::fs::{self, File};
@@ -16,7 +16,7 @@ use crate::durable::sync_file;
 use crate::fail_point::fail_point;
 use crate::store::disk::Disk;
 
-/// A piece of the image with checksum `sha256`.
+/// A part of the snapshot whose checksum is `sha256`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Chunk {
     pub(crate) sha256: [u8; 32],
@@ -25,7 +25,8 @@ pub(crate) struct Chunk {
     pub(crate) bytes: Vec<u8>,
 }
 
-/// Where images arrive; one at a time.
+/// Receives one snapshot at a time. A chunk of a different snapshot abandons the transfer in
+/// progress.
 #[derive(Clone)]
 pub(crate) struct Inbox {
     disk: Arc<Disk>,
@@ -42,10 +43,10 @@ struct Arriving {
 
 #[derive(Debug)]
 pub(crate) enum ReceiveError {
-    /// Not all of it is here, or what is here is of another image.
+    /// The transfer is unfinished or is for a different snapshot.
     Incomplete,
-    /// All bytes are here, and their checksum is another or they are no image that this version reads; they
-    /// are gone.
+    /// The file has the wrong checksum or is not a snapshot that this version can read. It has been
+    /// deleted.
     Damaged,
     Io(io::Error),
 }
@@ -58,8 +59,8 @@ impl Inbox {
         }
     }
 
-    /// Takes a chunk if it is the next one and gives the number of bytes that are here: an empty chunk
-    /// asks where to go on.
+    /// Appends `chunk` if it starts at the current offset, and returns the number of bytes received
+    /// so far. The sender uses an empty chunk to find out where to resume.
     pub(crate) fn take(&self, chunk: &Chunk) -> io::Result<u64> {
         let mut slot = self.arriving.lock().unwrap_or_else(PoisonError::into_inner);
         let begun = slot
@@ -80,7 +81,8 @@ impl Inbox {
         Ok(received)
     }
 
-    /// Ends the transfer of `sha256`, `bytes` long: its bytes are verified and synced when it returns.
+    /// Completes the transfer of the snapshot with this checksum and length. Verifies and syncs the
+    /// file.
     pub(crate) fn finish(&self, sha256: [u8; 32], bytes: u64) -> Result<ImageFile, ReceiveError> {
         let mut slot = self.arriving.lock().unwrap_or_else(PoisonError::into_inner);
         let complete =

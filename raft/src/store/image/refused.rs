@@ -1,5 +1,5 @@
-//! Images that arrive with the right checksum and are no images: from a version that writes them otherwise, or from a
-//! disk that lied before the checksum was made.
+//! Tests that a malformed Raft snapshot is rejected even if its checksum matches. Such a file can
+//! come from a version with a different format, or be corrupted before its checksum is computed.
 
 use sha2::{Digest, Sha256};
 use tempfile::TempDir;
@@ -8,8 +8,8 @@ use super::{Chunk, Inbox, ReceiveError};
 use crate::fatal::Fatal;
 use crate::store::{Identity, Presence, Store};
 
-/// Before the image was read through, the marker of the installation was written first: this member failed, and failed
-/// again at each start.
+/// The file must be rejected before the installation marker is written. Otherwise the member would
+/// fail while resuming the installation at every start.
 #[test]
 fn bytes_that_are_no_image_are_refused_before_anything_is_touched() {
     let dir = TempDir::new().unwrap();
@@ -38,7 +38,7 @@ fn bytes_that_are_no_image_are_refused_before_anything_is_touched() {
         let refused = send(&inbox, &bytes);
         assert!(matches!(refused, Err(ReceiveError::Damaged)), "{bytes:?}");
         let left = std::fs::read_dir(dir.path().join("images")).unwrap();
-        assert_eq!(left.count(), 0, "something is left of {bytes:?}");
+        assert_eq!(left.count(), 0, "a file was left behind for {bytes:?}");
     }
     assert!(send(&inbox, &valid).is_ok());
 }

@@ -1,4 +1,5 @@
-//! An image file as nothing but its rows, for the fuzz net; nothing else uses this.
+//! Reads and writes a Raft snapshot file as a plain list of rows. Only tests, mainly the fuzz
+//! tests, use this module.
 
 use std::fs::File;
 use std::io;
@@ -9,7 +10,7 @@ use super::super::state::AppliedRow;
 use super::format::{Reader, Writer, is_readable};
 use crate::application::Column;
 
-/// Where a row belongs, its key and its value.
+/// A row's column, key and value.
 pub type Row = (Column, Vec<u8>, Vec<u8>);
 
 pub fn write(path: &Path, rows: &[Row]) -> io::Result<()> {
@@ -24,7 +25,7 @@ pub fn write(path: &Path, rows: &[Row]) -> io::Result<()> {
     writer.finish().map(|_| ())
 }
 
-/// `None`: a receiver takes it for damaged.
+/// Returns the file's rows, or `None` if a receiver would reject it as malformed.
 pub fn read(path: &Path) -> io::Result<Option<Vec<Row>>> {
     if !is_readable(path)? {
         return Ok(None);

@@ -1,4 +1,5 @@
-//! Images built, sent in pieces, installed, and installed again after a crash in the middle.
+//! Tests for building, transferring and installing Raft snapshots, including a crash during
+//! installation.
 
 use std::fs;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -19,15 +20,16 @@ use crate::store::state::AppliedRow;
 use crate::store::{Identity, Presence, StateMachine, Store};
 use crate::types::{Elected, Entry, EntryPayload, LogId};
 
-/// No state is restored from rows with this key.
+/// `Mirror::restore` fails if a row has this key.
 const REFUSED: &[u8] = b"row 666";
 
 type Rows = Vec<(Vec<u8>, Vec<u8>)>;
 
-/// With it go the journal's rows but for the last three.
+/// This payload prunes the journal to its last three rows.
 const PRUNING: &[u8] = b"prune";
 
-/// Remembers what it was restored from; each payload becomes a row in both columns.
+/// An application that records the rows that it was restored from. Each payload becomes a row in
+/// both columns.
 #[derive(Clone, Default)]
 struct Mirror(Arc<Mutex<Rows>>);
 
@@ -116,7 +118,7 @@ pub(super) async fn image(made: &mut Made) -> ImageFile {
         .snapshot
 }
 
-/// A copy of `image` as it lies in the receiver's directory when it has arrived.
+/// Copies a snapshot into the receiver's directory, as if it had been transferred.
 fn arrived(image: &ImageFile, receiver: &Made) -> ImageFile {
     let path = receiver.dir.path().join("images/it.arriving");
     fs::copy(&image.path, &path).unwrap();
@@ -163,7 +165,11 @@ async fn an_installed_image_replaces_everything() {
     assert_eq!(*receiver.mirror.0.lock().unwrap(), columns(&sender)[0]);
     assert_eq!(receiver.store.disk.image().unwrap().sha256, sent.sha256);
     let newest = receiver.store.disk.idle_since();
-    assert_eq!(newest.unwrap().index, 499, "the group got on until then");
+    assert_eq!(
+        newest.unwrap().index,
+        499,
+        "the snapshot counts as the last append"
+    );
 }
 
 #[tokio::test]
@@ -184,7 +190,7 @@ async fn an_installation_cut_short_is_ended_at_the_next_open() {
     )
     .unwrap();
     {
-        // As far as a crash in the middle of the replacement leaves it.
+        // Simulate a crash in the middle of the replacement.
         let database = &receiver.store.disk.database;
         let mut batch = WriteBatch::default();
         database
@@ -262,11 +268,11 @@ async fn pieces_may_repeat_and_stop_and_go_on() {
     };
     assert_eq!(send(0, 0), 0);
     assert_eq!(send(0, 1_000), 1_000);
-    assert_eq!(send(0, 1_000), 1_000, "a repeated piece changes nothing");
+    assert_eq!(send(0, 1_000), 1_000, "a repeated chunk is ignored");
     assert_eq!(
         send(3_000, 1_000),
         1_000,
-        "a piece out of turn changes nothing"
+        "an out-of-order chunk is ignored"
     );
     assert!(matches!(
         inbox.finish(sent.sha256, sent.bytes),
@@ -279,7 +285,7 @@ async fn pieces_may_repeat_and_stop_and_go_on() {
         (sent.bytes, sent.sha256)
     );
 
-    // Another image begins anew, and bytes that are not its own are found out.
+    // A different checksum starts a new transfer, and data that does not match it is rejected.
     let mut damaged = whole.clone();
     damaged[40] ^= 1;
     let other = [7; 32];
@@ -298,7 +304,7 @@ async fn pieces_may_repeat_and_stop_and_go_on() {
     let arriving = fs::read_dir(receiver.dir.path().join("images"))
         .unwrap()
         .count();
-    assert_eq!(arriving, 1, "only the whole image is left");
+    assert_eq!(arriving, 1, "only the complete snapshot is left");
 }
 
 #[tokio::test]
