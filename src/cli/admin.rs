@@ -1,4 +1,8 @@
-//! Administrators and epochs: who is who in this cluster, and since when.
+//! The `admin` and `epoch` commands.
+//!
+//! A majority of the approvers can replace an administrator, either immediately or at a later
+//! identity epoch. The identity epoch is a counter that advances on request, and when a member, an
+//! administrator or the trusted root changes.
 
 use std::path::PathBuf;
 
@@ -146,9 +150,9 @@ pub async fn run(session: &Session, verbs: Verbs) -> Done {
     Ok(Exit::Reached)
 }
 
-/// Before anybody signs what cannot be meant.
+/// Rejects an invalid replacement before the approver signs it.
 fn check(epochs: &Epochs, old: &String, at_epoch: Option<u64>) -> Result<(), Failure> {
-    // Whoever is to go may have revoked the other one.
+    // Check only the old administrator, who may have revoked the new one's token.
     if !epochs.administrators.contains(old) {
         let known = epochs.administrators.join(", ");
         let what = format!("`{old}` is not an administrator (administrators: {known})");

@@ -1,4 +1,5 @@
-//! Somebody else's yes to a plan: given here, and waited for.
+//! Plan approvals: signing another operator's plan with `plan approve`, and waiting for the
+//! approvals that a new plan needs.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -18,10 +19,10 @@ use crate::client::Refused;
 use crate::plans::approval::statement;
 use crate::plans::spec::Release;
 
-/// Between two looks.
+/// Interval between polls for new approvals.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Shows what is approved, asks, and signs it on this machine.
+/// Shows the plan, asks for confirmation, signs the approval locally and submits it.
 pub async fn approve(session: &Session, id: &str, key: &Path) -> Done {
     let path = format!("/plans/{id}");
     let ShownPlan { plan, .. } = session.client.get(&path).await?;
@@ -109,7 +110,8 @@ fn release(plan: &Plan) -> Option<Release> {
     ))
 }
 
-/// Waits until it may begin. `false`: whoever waited goes, and the plan stays.
+/// Waits until the plan has its approvals. Returns `false`, leaving the plan pending, on
+/// `--detach`, `--timeout` or Ctrl-C.
 pub async fn awaited(
     session: &Session,
     id: &str,
@@ -148,7 +150,7 @@ async fn approved(session: &Session, id: &str) -> Result<(), Failure> {
         for name in plan.approved_by.iter().filter(|name| !told.contains(name)) {
             note!("approved by {name}");
         }
-        // Whoever approved it may have begun it.
+        // An approver may already have started the plan, so also stop once it is no longer pending.
         let has_all = plan.approved_by.len() >= plan.approvals_needed;
         let has_all = has_all && plan.approvals_missing.is_empty();
         if plan.status != PlanStatus::Pending || has_all {

@@ -1,4 +1,9 @@
-//! The cluster's backup: its records, as a snapshot proves them, and its journal. A new cluster takes the records over.
+//! `cluster backup` and `cluster restore`.
+//!
+//! A cluster-state backup is one line with the operator-managed state, such as tokens, scopes and
+//! settings, followed by an export of the journal. A state snapshot in that journal, signed by a
+//! majority of the members, proves that the state is intact. A restore loads the state, without
+//! plans, into a new cluster.
 
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, IsTerminal as _};
@@ -16,7 +21,8 @@ use crate::api::records::{Records, Restore};
 use crate::api::snapshots::{ProposeSnapshot, SnapshotStatus};
 use crate::base::format::{self, Versioned};
 
-/// The member that is asked may have been away when the snapshot was taken.
+/// Number of state snapshots to try. The connected member may have been unreachable when one was
+/// taken.
 const TRIES: usize = 5;
 
 #[derive(Debug, Subcommand)]
@@ -68,7 +74,8 @@ async fn backup(session: &Session) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The records as a majority of the members hold them.
+/// Takes a state snapshot and returns the state that it covers, on which a majority of the members
+/// agree.
 async fn proven(session: &Session) -> Result<Records, Failure> {
     for _ in 0..TRIES {
         let taken = snapshot::take(session, ProposeSnapshot::default()).await?;
@@ -111,7 +118,8 @@ async fn restore(session: &Session, file: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
-/// What is in it, if a snapshot in its journal proves that a majority held just that.
+/// Reads the state from a backup. Fails unless the journal is intact and contains a state snapshot
+/// with the state's digest.
 fn read(file: &Path) -> Result<Records, Failure> {
     let bad = |what: String| Failure::usage(format!("{}: {what}", file.display()));
     let opened = File::open(file).map_err(|error| bad(error.to_string()))?;

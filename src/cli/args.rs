@@ -95,7 +95,8 @@ pub enum Format {
 }
 
 impl Cli {
-    /// Parses this process's arguments. Prints the help or a usage error, and exits, if they ask for that.
+    /// Parses this process's arguments. If they request help or are invalid, prints the help or the
+    /// usage error and exits.
     pub fn read() -> Self {
         let given = std::env::args_os().collect::<Vec<_>>();
         let all = given.iter().any(|word| word == "--help-all");

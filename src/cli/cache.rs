@@ -1,4 +1,5 @@
-//! Cached values: kept at the member that is asked, and taken out of service at all of them.
+//! The `cache` commands. A value is stored only on the connected member, but an invalidation
+//! applies to every member.
 
 use clap::Subcommand;
 

@@ -1,4 +1,5 @@
-//! `cluster can-stop`: for scripts that upgrade packages or kernels host by host.
+//! The `cluster can-stop` command, which checks whether a host can be taken down now. It is meant
+//! for scripts that upgrade packages or kernels one host at a time.
 
 use std::time::Duration;
 
@@ -15,10 +16,12 @@ use crate::base::duration::Millis;
 use crate::client::Error;
 use crate::plans::gates::Gate;
 
-/// Gates open within seconds of what they wait for.
+/// Interval between checks with `--wait`. A safety check passes within seconds of its condition
+/// being met.
 const LAP: Duration = Duration::from_secs(2);
 
-/// The exit code is the answer. With `waits`, it comes when it is yes, or at `--timeout`.
+/// Exits with 0 if the node can be stopped, and 3 if not. With `wait`, retries until it can be
+/// stopped or `--timeout` expires.
 pub async fn can_stop(session: &Session, node: &str, waits: bool) -> Done {
     let began = Instant::now();
     let mut told = None;
@@ -31,11 +34,13 @@ pub async fn can_stop(session: &Session, node: &str, waits: bool) -> Done {
                 return Ok(Exit::Reached);
             }
             Ok(Some(why)) => why,
-            // No script should take that for a "not now".
+            // Report an unknown node as a usage error, so that a script does not treat it as "not
+            // now".
             Err(Error::Refused(refused)) if refused.status == 404 => {
                 return Err(Failure::usage(refused.body.to_string()));
             }
-            // The daemon that was stopped before this one may have led, or be the one that is asked.
+            // The previously stopped daemon may have been the leader, or the one that this CLI
+            // contacts.
             Err(error) if waits && may_pass(&error) => error.to_string(),
             Err(error) => return Err(error.into()),
         };
@@ -52,7 +57,8 @@ pub async fn can_stop(session: &Session, node: &str, waits: bool) -> Done {
     }
 }
 
-/// What speaks against taking it out of service, a hold on rolls excepted: nothing is rolled by this.
+/// Returns why the node cannot be stopped now, based on the preview of a drain. Holds are ignored,
+/// because stopping a host rolls nothing.
 async fn against(session: &Session, node: &str) -> Result<Option<String>, Error> {
     let _: ShownNode = session.client.get(&format!("/nodes/{node}")).await?;
     let Cluster { live_plans, .. } = session.client.get("/cluster").await?;

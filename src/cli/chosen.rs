@@ -1,4 +1,4 @@
-//! The flags that say which nodes a plan is for.
+//! The flags that select a plan's nodes: `--nodes`, `--scope` and `--labels`.
 
 use clap::Args;
 
@@ -21,7 +21,7 @@ pub struct Chosen {
 }
 
 impl Chosen {
-    /// A request for these nodes that says nothing more.
+    /// Returns a plan request for the selected nodes, with defaults for everything else.
     pub fn plan(self, kind: Kind) -> CreatePlan {
         CreatePlan {
             nodes: self.nodes,

@@ -1,4 +1,7 @@
-//! The cluster: who leads, who votes, who may join.
+//! The `cluster` commands: membership, leadership, settings, CA rotation and join tokens.
+//!
+//! `init`, `join` and `recover` are declared here, but the daemon implements them because they work
+//! on its local files.
 
 use std::path::{Path, PathBuf};
 
@@ -174,7 +177,7 @@ pub struct Settings {
     snapshot_every: Option<u64>,
 }
 
-/// What is to be done on the host of a former member.
+/// Prints the cleanup steps that follow the removal of a member.
 fn left(node: &str) {
     note!(
         "removed {node} from the cluster; if its host still exists, stop the daemon on {node} and \
@@ -363,7 +366,7 @@ async fn replace(session: &Session, body: Replace) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Where a member is looked for from now on by the one that is asked.
+/// Gives the connected member the new address of another member.
 async fn moved(session: &Session, node: &str, peer: String) -> Result<(), Failure> {
     let (path, body) = (format!("/cluster/members/{node}/address"), Moved { peer });
     session.client.post::<api::Done>(&path, &body).await?;

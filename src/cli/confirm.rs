@@ -1,4 +1,5 @@
-//! Asks before something is disrupted. Without a terminal nobody can be asked: then `--yes` is needed.
+//! Confirmation prompts for disruptive commands. `--yes` skips them, and is required if stdin is
+//! not a terminal.
 
 use std::io::{IsTerminal as _, Write as _};
 
@@ -7,7 +8,7 @@ use super::exit::Failure;
 use super::say::note;
 use crate::api::cluster::Cluster;
 
-/// Asks y/N.
+/// Asks a yes/no question. Returns an error unless the user answers yes.
 pub fn agree(session: &Session, question: &str) -> Result<(), Failure> {
     if session.globals.yes {
         return Ok(());
@@ -18,7 +19,7 @@ pub fn agree(session: &Session, question: &str) -> Result<(), Failure> {
     }
 }
 
-/// Asks for the cluster's name, before what cannot be taken back.
+/// Asks the user to type the cluster's name. Used before irreversible actions.
 pub async fn by_name(session: &Session, what: &str) -> Result<(), Failure> {
     if session.globals.yes {
         return Ok(());
@@ -28,7 +29,8 @@ pub async fn by_name(session: &Session, what: &str) -> Result<(), Failure> {
     typed(false, what, &cluster)
 }
 
-/// As [`by_name`], where the caller knows the name.
+/// Like `by_name`, for a caller that already knows the cluster's name. Skips the prompt if `yes` is
+/// set.
 pub fn typed(yes: bool, what: &str, name: &str) -> Result<(), Failure> {
     if yes {
         return Ok(());
@@ -42,7 +44,7 @@ pub fn typed(yes: bool, what: &str, name: &str) -> Result<(), Failure> {
     ))
 }
 
-/// Fails where there is neither a terminal nor `--yes`.
+/// Returns an error if stdin is not a terminal and `--yes` was not given.
 pub fn can_ask(session: &Session) -> Result<(), Failure> {
     match session.globals.yes {
         true => Ok(()),
@@ -59,9 +61,10 @@ fn there_is_a_terminal() -> Result<(), Failure> {
 }
 
 fn answer(question: &str) -> Result<String, Failure> {
-    // Whoever is not asked sees at least what the question was.
+    // Without a terminal, still print the question so that the user sees what `--yes` would
+    // confirm.
     there_is_a_terminal().inspect_err(|_| note!("{}", question.trim_end_matches(" [y/N] ")))?;
-    // Without stderr the answer is still read.
+    // Read the reply even if stderr is closed.
     let _ = write!(std::io::stderr(), "{question}");
     let mut line = String::new();
     let read = std::io::stdin().read_line(&mut line);

@@ -56,7 +56,8 @@ pub async fn rehearse(session: &Session, mut body: CreatePlan) -> Done {
     }
 }
 
-/// A host that could not store replicated writes for the roll cannot do so for its rollback either.
+/// Returns the flags to add to the suggested `rollback` command. A host that could not store
+/// replicated writes for the roll cannot do so for its rollback either.
 pub fn rollback_flags(plan: &Plan) -> String {
     match &plan.data_policy {
         Some(policy) if policy.accepts(REPLICATED_WRITES) => {

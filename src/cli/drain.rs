@@ -1,4 +1,5 @@
-//! One node is out of the balancer while somebody works on its host.
+//! `node drain` and `node undrain`, which take a node out of rotation for host maintenance and
+//! return it. A drain runs as a plan, so the usual safety checks apply.
 
 use std::time::Duration;
 
@@ -20,12 +21,12 @@ use crate::base::duration::{Millis, told};
 use crate::client::Error;
 use crate::plans::spec::Kind;
 
-/// Each host speaks once a second.
+/// Interval between polls for the node's state after an undrain. Hosts report once a second.
 const LAP: Duration = Duration::from_millis(200);
 const SEEN_TRIES: u32 = 15;
-/// Between two tries of who waits for its turn.
+/// Interval between attempts with `--wait`.
 const AGAIN: Duration = Duration::from_secs(2);
-/// Another plan was quicker.
+/// The HTTP status returned if another plan started first.
 const CONFLICT: u16 = 409;
 
 #[derive(Debug, Args)]
@@ -53,7 +54,8 @@ pub async fn drain(session: &Session, args: DrainArgs) -> Done {
         return Err(Failure::usage(what));
     }
     let (node, lasts) = (args.node, args.lasts);
-    // A script that waits for its turn changes nothing about somebody else's.
+    // Draining a drained node resets its deadline. With `--wait`, the existing drain may belong to
+    // another caller, so leave it unchanged.
     if !args.wait && is_drained(session, &node).await? {
         let path = format!("/nodes/{node}/undrain");
         let after = Some(lasts.to_string());
@@ -71,7 +73,7 @@ pub async fn drain(session: &Session, args: DrainArgs) -> Done {
             "`--wait` cannot ask for confirmation; add `--yes`",
         ));
     }
-    // Nobody waits for a node that there is not.
+    // Fail now if the node does not exist, instead of waiting indefinitely.
     let _: ShownNode = session.client.get(&format!("/nodes/{node}")).await?;
     let mut said = None;
     loop {
@@ -90,7 +92,7 @@ pub async fn drain(session: &Session, args: DrainArgs) -> Done {
     }
 }
 
-/// By a plan that has not ended.
+/// Returns whether the current plan is a drain of this node that has not ended.
 async fn is_drained(session: &Session, node: &str) -> Result<bool, Failure> {
     let cluster = session.client.get("/cluster").await?;
     let current = plan::current(session, &cluster).await?;
@@ -98,7 +100,7 @@ async fn is_drained(session: &Session, node: &str) -> Result<bool, Failure> {
     Ok(drain.is_some_and(|plan| plan.nodes.iter().any(|one| one.node.as_str() == node)))
 }
 
-/// As the API takes it.
+/// Builds the plan request for a drain.
 pub fn asked(node: &str, lasts: Millis, strategy: Value) -> CreatePlan {
     CreatePlan {
         nodes: Some(vec![node.to_owned()]),
@@ -108,7 +110,7 @@ pub fn asked(node: &str, lasts: Millis, strategy: Value) -> CreatePlan {
     }
 }
 
-/// What would happen, or why nothing should.
+/// Describes the drain for the confirmation prompt, or returns the reasons that it cannot start.
 fn previewed(preview: &Preview, node: &str, lasts: Millis) -> Result<String, String> {
     let red = problems(preview);
     if !red.is_empty() {
@@ -119,11 +121,12 @@ fn previewed(preview: &Preview, node: &str, lasts: Millis) -> Result<String, Str
     Ok(with_cautions(way, &preview.cautions))
 }
 
-/// Follows it until it is back.
+/// Ends a drain and follows the plan until the node is back in rotation.
 pub async fn undrain(session: &Session, node: &str) -> Done {
     let path = format!("/nodes/{node}/undrain");
     let done = watch::act(session, &path, &Nothing {}, |_| PlanStatus::Completed).await;
-    // Whoever looks next should find it where this said that it is: the leader hears of it a moment later.
+    // The leader learns of the node's readiness shortly after the plan ends. Wait for that, so that
+    // the next command does not show the node as still drained.
     let path = format!("/nodes/{node}");
     for _ in 0..SEEN_TRIES {
         let shown: ShownNode = session.client.get(&path).await?;
@@ -135,7 +138,7 @@ pub async fn undrain(session: &Session, node: &str) -> Done {
     done
 }
 
-/// When its host is free to be worked on.
+/// Renders the message that the node is drained and its host is ready for maintenance.
 pub fn receipt(plan: &Plan) -> Vec<String> {
     let names: Vec<&str> = plan.nodes.iter().map(|node| node.node.as_str()).collect();
     let (names, left) = (

@@ -1,4 +1,4 @@
-//! `plan edit`, and `plan diff`: what was edited, or in what two plans differ.
+//! `plan edit`, and `plan diff`, which lists a plan's edits or compares two plans.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -79,7 +79,7 @@ pub async fn edit(session: &Session, args: EditArgs) -> Done {
     let revisions = format!("{path}/revisions");
     let before: Revisions = session.client.get(&revisions).await?;
     let answer: PlanWritten = session.client.patch(&path, &body).await?;
-    // It is done, whether or not that can be read.
+    // The edit has been applied, so a failure to read the revisions is not an error.
     if let Ok(Revisions { edits, .. }) = session.client.get(&revisions).await {
         match edits.last().filter(|edit| edit.revision > before.revision) {
             Some(edit) => note!("edited: {}", edit.changes.join(", ")),
@@ -87,7 +87,8 @@ pub async fn edit(session: &Session, args: EditArgs) -> Done {
         }
     }
     match &answer.plan {
-        // `status` says little of one that waits, and whoever edited it wants to see who must approve it now.
+        // Print a pending plan itself: `status` shows little about it, and the editor needs to see
+        // who must approve it now.
         Written::Whole(plan) if plan.status == PlanStatus::Pending => {
             plan::print_written(session, &answer);
             Ok(Exit::Reached)
@@ -107,7 +108,7 @@ pub async fn edits(session: &Session, id: &str) -> Done {
     Ok(Exit::Reached)
 }
 
-/// Of what was asked for, not of how they went.
+/// Compares the requested release, nodes and options of two plans, but not their outcomes.
 pub async fn compare(session: &Session, plans: [&str; 2]) -> Done {
     let first = asked(session, plans[0]).await?;
     let second = asked(session, plans[1]).await?;
@@ -128,6 +129,7 @@ pub async fn compare(session: &Session, plans: [&str; 2]) -> Done {
     Ok(Exit::Reached)
 }
 
+/// Returns what was requested for a plan, as a flat map of fields.
 async fn asked(session: &Session, id: &str) -> Result<BTreeMap<String, Value>, Failure> {
     let ShownPlan { plan, .. } = session.client.get(&format!("/plans/{id}")).await?;
     let whole = json!({
@@ -145,7 +147,8 @@ async fn asked(session: &Session, id: &str) -> Result<BTreeMap<String, Value>, F
     Ok(fields)
 }
 
-/// By their innermost names, as flags have them.
+/// Flattens nested objects. Each value keeps its innermost key, which corresponds to the name of
+/// its flag.
 fn flatten(name: String, value: Value, into: &mut BTreeMap<String, Value>) {
     match value {
         Value::Object(inner) => inner

@@ -1,5 +1,8 @@
-//! Whom to ask and with what right: flags and environment, then the context file, then this host's own
-//! control socket. Secrets come from files or the environment, never from flags.
+//! Chooses the daemons to contact and the token to send, and builds the API client.
+//!
+//! Flags and environment variables take precedence over the context, a named set of connection
+//! settings in `cli.toml`. The default endpoint is this host's control socket. Secrets come from
+//! files or the environment, never from flags.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -15,11 +18,11 @@ use crate::client::{Client, Endpoint, Settings};
 const CONTROL_SOCKET: &str = "/run/aegis-updates/control.sock";
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// `~/.config/aegis-updates/cli.toml`.
+/// The contents of `~/.config/aegis-updates/cli.toml`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct Contexts {
-    /// The context in force where none is named.
+    /// The context to use if `--context` is not given.
     current: Option<String>,
     contexts: BTreeMap<String, Context>,
 }
@@ -32,6 +35,7 @@ struct Context {
     ca_file: Option<PathBuf>,
 }
 
+/// Validates the global flags and builds the API client. Does not contact a daemon.
 pub fn session(globals: Globals) -> Result<Session, Failure> {
     if globals
         .reason
@@ -73,7 +77,8 @@ pub fn session(globals: Globals) -> Result<Session, Failure> {
     Ok(Session { client, globals })
 }
 
-/// The flag's file before the environment's secret, and both before the context's file.
+/// Reads the token from `--token-file`, `AEGIS_UPDATES_TOKEN` or the context's token file, in that
+/// order of precedence.
 fn token(globals: &Globals, context: &Context) -> Result<Option<String>, Failure> {
     let given = std::env::var("AEGIS_UPDATES_TOKEN").unwrap_or_default();
     let path = match &globals.token_file {
@@ -99,6 +104,7 @@ fn endpoint(text: &str) -> Result<Endpoint, Failure> {
     )))
 }
 
+/// Loads the selected context, or returns an empty one if none is selected.
 fn context(globals: &Globals) -> Result<Context, Failure> {
     let home = std::env::var_os("XDG_CONFIG_HOME")
         .map(PathBuf::from)

@@ -24,20 +24,21 @@ Exit codes:
   70  The daemon's storage failed, or is in a newer format
   78  The configuration is invalid, a port is in use, or `doctor` found a problem";
 
+/// The process's exit code. Scripts depend on the numbers, which `HELP` documents.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Exit {
-    /// The requested outcome was reached; a rollback that was asked for, too.
+    /// The requested outcome was reached. This includes a requested rollback or cancellation.
     Reached = 0,
     Internal = 1,
     Usage = 2,
     Refused = 3,
     NotAllowed = 4,
     Unavailable = 5,
-    /// The plan goes on.
+    /// The command stopped waiting, and the plan is still running.
     StillRunning = 6,
     OutcomeUnknown = 7,
     PlanFailed = 10,
-    /// An update was asked for, and rolled back.
+    /// The caller requested an update, but it was rolled back.
     RolledBack = 11,
     Cancelled = 12,
     NeedsOperator = 13,
@@ -45,21 +46,26 @@ pub enum Exit {
     Configuration = 78,
 }
 
+/// The error of a command. `Display` prints it with a suggested remedy, if there is one.
 #[derive(Debug)]
 pub enum Failure {
+    /// A request to the daemon failed.
     Client(Error),
-    /// Something is wrong with the command itself.
+    /// The arguments are invalid, or a local step such as reading a file failed.
     Usage(String),
-    /// The person said no, or there was nobody to ask.
+    /// Nothing was changed: the user declined, there was no terminal to prompt on, or a preliminary
+    /// check failed.
     NotConfirmed(String),
 }
 
 const CHECK_FIRST: &str = "the request may still take effect. Check `aegis-updates status` and `aegis-updates journal list` before retrying";
 
 impl Exit {
-    /// `asked`: the end that is what was asked for.
+    /// Returns the exit code for a plan's current state. The second argument is the final status
+    /// that the caller requested, which counts as success.
     pub fn of_plan(plan: &Plan, asked: PlanStatus) -> Self {
-        // Also a paused one, and one that keeps a node drained: its end comes by itself.
+        // A plan that is being cancelled ends without an operator, even if it is paused or keeps a
+        // node drained.
         if plan.cancelling && plan.ended_at.is_none() {
             return Self::StillRunning;
         }
@@ -97,6 +103,7 @@ impl Failure {
         Self::Usage(what.into())
     }
 
+    /// Returns the exit code for this error.
     pub fn exit(&self) -> Exit {
         match self {
             Self::Usage(_) | Self::Client(Error::Setting { .. }) => Exit::Usage,
@@ -109,6 +116,7 @@ impl Failure {
     }
 }
 
+/// Maps the HTTP status of an error response to an exit code.
 fn of_refused(refused: &Refused) -> Exit {
     match refused.status {
         400 => Exit::Usage,

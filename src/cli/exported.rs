@@ -1,4 +1,8 @@
-//! An export of the journal, checked as it is read: each record is chained to the one before it.
+//! Verifies a journal export, or the journal in a cluster-state backup.
+//!
+//! Each record's hash covers the previous record's, so a modified or missing record breaks the
+//! chain. The signatures on approvals and state snapshots are verified too. Records that are
+//! missing from the end cannot be detected.
 
 use std::fs::File;
 use std::io::{BufRead as _, BufReader};
@@ -21,27 +25,32 @@ use crate::machine::state::JournalHead;
 use crate::releases::certificate::is_by;
 use crate::snapshots::statement;
 
-/// What an export holds, each record checked against the one before.
+/// A summary of an export whose records have been verified.
 pub struct Export {
     pub count: u64,
     pub first: Place,
     pub last: Place,
+    /// The chain hash of the last record.
     pub chain: Digest,
+    /// The number of approvals whose signatures were verified.
     pub signed: u64,
     pub snapshots: Vec<Taken>,
-    /// The newest of the hashes that were looked for.
+    /// The newest of the `wanted` chain hashes that occurs in the export.
     pub found: Option<Digest>,
 }
 
+/// A completed state snapshot that was found in an export.
 pub struct Taken {
     pub snapshot: SnapshotId,
+    /// The digest of the cluster state.
     pub records: Digest,
-    /// Of the record before it: of a file that lacks its end nothing else tells.
+    /// The chain hash of the preceding record. Comparing hashes with the cluster's is the only way
+    /// to detect a truncated export.
     pub chain: Digest,
     pub signers: Vec<NodeName>,
 }
 
-/// The first line of a backup. An export follows.
+/// The first line of a cluster-state backup. A journal export follows it.
 #[derive(Serialize, Deserialize)]
 pub struct Head {
     pub backup: Records,
@@ -49,7 +58,7 @@ pub struct Head {
 
 const VERIFIED: &[Column<Verified>] = columns![Verified: "node" node,];
 
-/// The member checks what it would export.
+/// Asks the connected member to verify its own journal, and prints the result.
 pub async fn verify_kept(session: &Session) -> Done {
     let found: Verified = session.client.get("/journal/verify").await?;
     let Verified {
@@ -75,7 +84,10 @@ pub async fn verify_kept(session: &Session) -> Done {
     })
 }
 
-/// `Err`: it cannot be read; or what is wrong with it.
+/// Verifies an export and searches it for the `wanted` chain hashes.
+///
+/// The outer error means that the file cannot be read. The inner error describes a failed
+/// verification.
 pub fn check(path: &Path, wanted: &[Digest]) -> Result<Result<Export, String>, Failure> {
     let mut records = read(path)?;
     let unreadable = || Failure::usage(format!("{} contains no journal records", path.display()));
@@ -107,7 +119,8 @@ pub fn check(path: &Path, wanted: &[Digest]) -> Result<Result<Export, String>, F
     Ok(Ok(export))
 }
 
-/// What the first record must follow: nothing, or what was pruned, as a later record says.
+/// Returns the chain hash that precedes the first record: the initial hash, or one that a later
+/// `JournalPruned` record names. Returns `None` if neither matches.
 fn beginning(path: &Path, first: &Record) -> Result<Option<Digest>, Failure> {
     let follows = |chain: &Digest| first.link(chain) == first.chain;
     let none = JournalHead::default().chain;
@@ -128,7 +141,7 @@ fn read(path: &Path) -> Result<impl Iterator<Item = Result<Record, Failure>>, Fa
     let unreadable = |what: String| Failure::usage(format!("{}: {what}", path.display()));
     let file = File::open(path).map_err(|error| unreadable(error.to_string()))?;
     let lines = (1_u64..).zip(BufReader::new(file).lines());
-    // A backup has one before the records.
+    // Skip the header line of a backup.
     let is_head = |line: &str| line.starts_with("{\"backup\"");
     let records = lines.filter(move |(_, line)| !line.as_deref().is_ok_and(is_head));
     Ok(records.map(move |(number, line)| {
@@ -142,6 +155,7 @@ fn read(path: &Path) -> Result<impl Iterator<Item = Result<Record, Failure>>, Fa
 }
 
 impl Export {
+    /// Verifies a record's hash and signatures, and adds it to the summary.
     fn add(&mut self, record: &Record) -> Result<(), String> {
         if record.link(&self.chain) != record.chain {
             let place = record.place();

@@ -1,4 +1,5 @@
-//! Rolls on hold, for an incident or a holiday.
+//! `cluster hold` and `cluster release-hold`. A hold blocks rolls for a limited time, for example
+//! during an incident or a holiday.
 
 use clap::Subcommand;
 

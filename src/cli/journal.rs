@@ -1,4 +1,4 @@
-//! The audit journal: read newest first, followed as it grows, exported, and checked.
+//! The `journal` commands, which list, follow, export, verify and prune the audit journal.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -24,9 +24,9 @@ use crate::client::Error;
 use crate::http::journal::PruneJournal;
 use crate::journal::family::Family;
 
-/// As much as the API gives at once.
+/// The API's maximum page size.
 const PAGE: usize = 1_000;
-/// Between two looks for new records.
+/// Interval between polls for new records.
 const PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Subcommand)]
@@ -110,7 +110,8 @@ pub struct About {
     by: Option<NodeName>,
 }
 
-/// As the list shows them, too: `host db1` and `anna@db1`.
+/// Parses the value of `--by`. Also accepts the forms that `journal list` prints, such as `host
+/// db1` and `anna@db1`.
 fn named(text: &str) -> Result<NodeName, String> {
     let name = text.strip_prefix("host ").unwrap_or(text);
     let name = name.split('@').next().unwrap_or(name);
@@ -118,7 +119,8 @@ fn named(text: &str) -> Result<NodeName, String> {
         .map_err(|_| format!("`{name}` is not a valid token or node name"))
 }
 
-/// Names and values: parameters of a request, and flags of the command that asks for the next page.
+/// Name-value pairs, used both as query parameters and as flags in the suggested command for the
+/// next page.
 type Words = Vec<(&'static str, String)>;
 
 pub async fn run(session: &Session, verbs: Verbs) -> Done {
@@ -147,7 +149,7 @@ async fn list(session: &Session, asked: &List) -> Done {
         next_cursor: asked.after.or(asked.before),
         seen: None,
     };
-    // A page may be short, or empty, and not the last.
+    // A page can be short or empty without being the last one.
     loop {
         let left = limit.saturating_sub(journal.records.len());
         let mut query = words.clone();
@@ -185,7 +187,7 @@ async fn page(session: &Session, words: Words, after: Option<Place>) -> Result<J
     session.client.ask(&path).await
 }
 
-/// Where the journal ends now.
+/// Returns the position of the journal's current end.
 pub(super) async fn newest(session: &Session) -> Result<Option<Place>, Error> {
     let newest = [("order", "newest"), ("limit", "1")];
     let newest = newest.map(|(name, value)| (name, value.to_owned()));
@@ -200,7 +202,8 @@ pub(super) async fn follow_family(session: &Session, family: Family) -> Done {
     follow(session, &about).await
 }
 
-/// Until it is interrupted, or nobody reads it any more: members that are lost come back.
+/// Prints new records until interrupted or until stdout is closed. Transient errors, such as an
+/// unreachable member, are retried indefinitely.
 async fn follow(session: &Session, about: &About) -> Done {
     let mut seen = newest(session).await?;
     let format = session.globals.output;
@@ -240,6 +243,7 @@ fn told(format: Format, record: &Record) -> String {
     }
 }
 
+/// Returns whether a request may succeed if it is retried.
 pub(super) fn may_pass(error: &Error) -> bool {
     match error {
         Error::Unreachable { .. } => true,
@@ -268,12 +272,14 @@ pub(super) async fn export(session: &Session) -> Done {
     Ok(Exit::Reached)
 }
 
-/// As the API sent it: it was read from JSON, so it can be written again.
+/// Serializes a record as one line. The record was parsed from JSON, so this cannot fail.
 fn json(record: &Record) -> String {
     serde_json::to_string(record).unwrap_or_default()
 }
 
-/// Who reads may stop at any line; a full disk must not pass for a whole export.
+/// Handles a write error on stdout. A closed pipe counts as success, because a reader may stop at
+/// any line. Any other error, such as a full disk, fails the command so that a truncated export is
+/// not taken as complete.
 fn unwritten(error: &io::Error) -> Done {
     match error.kind() {
         ErrorKind::BrokenPipe => Ok(Exit::Reached),
@@ -323,7 +329,8 @@ fn verify(path: &Path) -> Done {
     Ok(Exit::Reached)
 }
 
-/// Up to the newest snapshot that is old enough, and is in the export.
+/// Prunes the journal up to the newest state snapshot that is both in the export and at least
+/// `keep` older than the latest snapshot.
 async fn prune(session: &Session, path: &Path, keep: Millis) -> Done {
     let known: Snapshots = session.client.get("/snapshots").await?;
     let ended = |one: &Snapshot| one.ended_at.as_deref().and_then(wall_ms);
@@ -373,7 +380,8 @@ impl About {
 }
 
 impl List {
-    /// Whoever says from when on wants no less.
+    /// Returns `--limit` or its default. The default is larger with `--since`, because the user
+    /// expects every record from that time on.
     fn limit(&self) -> usize {
         let usual = match self.since {
             Some(_) => PAGE,
@@ -391,7 +399,7 @@ impl List {
         words
     }
 
-    /// The command that goes on where this one ended.
+    /// Returns the command that lists the next page.
     fn again(&self, words: &Words, next: Place) -> String {
         let flags = words
             .iter()

@@ -1,6 +1,20 @@
-//! The command line: one file per noun, with its verbs, what each asks and how its answer is shown. Data goes to
-//! stdout, progress and questions to stderr. Verbs that need the daemon's own files or processes are named here and
-//! carried out on the floor above.
+//! The `aegis-updates` command line: argument parsing, requests to a cluster's API, and output.
+//!
+//! `Cli::read` parses the arguments, and `run` executes a command. Each command group, such as
+//! `plan` or `node`, has a module that defines its `clap` types, sends its requests and prints the
+//! responses. The doc comments on the `clap` types are the text of `--help`.
+//!
+//! The enums named `…Verb` and `Verbs` are the `clap` subcommands.
+//!
+//! Plans run in the daemons. A command such as `roll` only creates a plan and follows it, so the
+//! plan continues if the command exits.
+//!
+//! Data goes to stdout. Progress, warnings and prompts go to stderr, so that scripts can parse the
+//! output. The `exit` module defines the exit codes.
+//!
+//! Commands that need the daemon's own files or processes, such as `serve`, `adopt` and `cluster
+//! init`, are declared here but implemented by the daemon, which handles them before it calls
+//! `run`.
 
 mod approval;
 mod archive;
@@ -56,15 +70,17 @@ use clap::CommandFactory as _;
 use crate::client::Client;
 use exit::Failure;
 
-/// What every verb works with.
+/// The API client and the global flags, which every command receives.
 struct Session {
     client: Client,
     globals: Globals,
 }
 
+/// The result of a command: its exit code, or an error to print.
 type Done = Result<Exit, Failure>;
 
-/// Carries out a verb that speaks with a cluster; prints what went wrong.
+/// Runs a command that does not need the daemon's local state, and returns its exit code. Errors
+/// are printed to stderr.
 pub async fn run(globals: Globals, verb: Verb) -> Exit {
     let outcome = match verb {
         Verb::Completions { shell } => {

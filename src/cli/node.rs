@@ -1,4 +1,4 @@
-//! Nodes: look at them, and the few acts that concern one.
+//! The `node` commands, which inspect nodes and act on individual ones.
 
 use std::path::PathBuf;
 
@@ -238,7 +238,8 @@ async fn logs(session: &Session, node: &str, lines: usize) -> Result<(), Failure
     let log: DatabaseLog = session.client.ask(&path).await?;
     match session.globals.output {
         Format::Table | Format::Name => {
-            // What clients sent may stand there, and must not steer a terminal.
+            // The log can contain text from clients, so replace characters that could control the
+            // terminal.
             let plain = |line: &String| line.replace(|c: char| c.is_control() && c != '\t', " ");
             log.lines.iter().for_each(|line| output::line(&plain(line)));
         }
@@ -247,7 +248,7 @@ async fn logs(session: &Session, node: &str, lines: usize) -> Result<(), Failure
     Ok(())
 }
 
-/// Whoever tries a node again wants its plan to go on.
+/// Retries a node, resumes its plan if it is paused, and follows the plan.
 async fn retry(session: &Session, node: &str, named: Option<String>) -> Done {
     let id = plan::meant(session, named).await?;
     let path = format!("/plans/{id}/nodes/{node}/retry");
@@ -260,7 +261,8 @@ async fn retry(session: &Session, node: &str, named: Option<String>) -> Done {
     }
 }
 
-/// A node that is out of service goes back by itself when it fails; one that is skipped does not.
+/// Skips a node. Asks for confirmation if the node is in progress, because a skipped node is no
+/// longer rolled back automatically if it fails.
 async fn skip(session: &Session, node: &str, named: Option<String>) -> Done {
     let Cluster { live_plans, .. } = session.client.get("/cluster").await?;
     if named.is_none() && live_plans.is_empty() {

@@ -1,4 +1,4 @@
-//! Prints what the API answered: as a table for people, or whole for programs.
+//! Prints API responses in the format that `--output` selects: a table, JSON, YAML or names only.
 
 use comfy_table::{Table, presets};
 use serde::Serialize;
@@ -9,10 +9,11 @@ use super::say::{self, note};
 use super::status::{WIDTH, wrapped};
 use crate::api::Success;
 
-/// A heading, and what stands below it.
+/// A column's heading, and the function that renders its cell for a row.
 pub type Column<T> = (&'static str, fn(&T) -> String);
 
-/// Columns by heading and field, as in `"LEADS" leads`; a field that is not shown as it is names who shows it.
+/// Builds a slice of `Column`s from pairs of heading and field, such as `"LEADER" leads`. Append
+/// `as function` to a field to format it with that function instead of `cell`.
 macro_rules! columns {
     (@cell $value:expr) => { $crate::cli::output::cell(&$value) };
     (@cell $value:expr, $shown:path) => { $shown(&$value) };
@@ -26,14 +27,14 @@ macro_rules! columns {
 
 pub(crate) use columns;
 
-/// What a terminal has left beside the headings.
+/// Width available for a value in `print_fields`, next to the field names.
 pub const FIELD_WIDTH: usize = 78;
-/// Between two columns.
+/// Spaces between two columns.
 const GAP: usize = 2;
-/// Sentences in fewer columns are harder to read than a long line.
+/// Minimum width of the last column. Narrower text is harder to read than an overlong line.
 const LAST_COLUMN_MIN: usize = 18;
 
-/// A list of rows. `-o name` prints the first column.
+/// Prints `list` as a table, or `response` as JSON or YAML. `-o name` prints the first column.
 pub fn rows<T>(format: Format, whole: &impl Serialize, list: &[T], columns: &[Column<T>]) {
     match format {
         Format::Json | Format::Yaml => document(format, whole),
@@ -42,7 +43,7 @@ pub fn rows<T>(format: Format, whole: &impl Serialize, list: &[T], columns: &[Co
     }
 }
 
-/// The last column gets what the others leave of a terminal's width, in as many lines as that takes.
+/// Renders a table. The last column is wrapped to the width that the other columns leave.
 fn table<T>(list: &[T], columns: &[Column<T>]) -> String {
     let Some(((_, last), others)) = columns.split_last() else {
         return String::new();
@@ -67,7 +68,8 @@ fn table<T>(list: &[T], columns: &[Column<T>]) -> String {
     table.to_string()
 }
 
-/// One thing. `-o name` prints the first field.
+/// Prints one object with a line per non-null field, or `response` as JSON or YAML. `-o name`
+/// prints the first field.
 pub fn fields<T>(format: Format, whole: &impl Serialize, one: &T, columns: &[Column<T>]) {
     match format {
         Format::Json | Format::Yaml => document(format, whole),
@@ -104,10 +106,10 @@ pub fn value(whole: &impl Serialize) -> Value {
     serde_json::to_value(whole).unwrap_or_default()
 }
 
-/// As the API sent it.
+/// Prints a response as JSON or YAML, in the API's success envelope.
 pub fn document(format: Format, whole: &impl Serialize) {
     let whole = Success::new(whole);
-    // An answer was read from JSON, so it can be written again.
+    // The response was parsed from JSON, so serializing it cannot fail.
     let text = match format {
         Format::Yaml => serde_yaml_ng::to_string(&whole).unwrap_or_default(),
         _ => serde_json::to_string_pretty(&whole).unwrap_or_default(),
@@ -115,13 +117,14 @@ pub fn document(format: Format, whole: &impl Serialize) {
     line(text.trim_end());
 }
 
-/// Data, without the blanks that a table leaves at the ends of its lines.
+/// Prints text to stdout without the trailing spaces that tables leave on each line.
 pub fn line(text: &str) {
     let trimmed: Vec<_> = text.lines().map(str::trim_end).collect();
     say::data(&trimmed.join("\n"));
 }
 
-/// What a person reads in one field.
+/// Formats a value for a table cell: null as `-`, a boolean as `yes` or `no`, and a list with
+/// commas.
 pub fn cell(value: &impl Serialize) -> String {
     word(&serde_json::to_value(value).unwrap_or_default())
 }
@@ -136,7 +139,7 @@ fn word(value: &Value) -> String {
     }
 }
 
-/// As `2GiB` is written, to one decimal.
+/// Formats a byte count in binary units with one decimal, such as `2.0 GiB`.
 pub fn size(bytes: &Option<u64>) -> String {
     let Some(bytes) = *bytes else {
         return "-".to_owned();
@@ -154,7 +157,8 @@ pub fn size(bytes: &Option<u64>) -> String {
     shown
 }
 
-/// Data of a member that heard no leader is shown, and said to be old.
+/// Warns that a response may be stale. A member sets `stale_ms` if it responds from its local state
+/// because no leader is reachable.
 pub fn note_age(stale_ms: Option<u64>) {
     if let Some(age) = stale_ms {
         note!(

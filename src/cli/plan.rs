@@ -1,4 +1,5 @@
-//! Plans: make, look, steer.
+//! The `plan` commands, which create, inspect and control plans. A plan is one update, restart,
+//! drain or rollback of a set of nodes.
 
 use std::path::PathBuf;
 
@@ -204,7 +205,8 @@ pub struct ExecuteArgs {
     detach: bool,
 }
 
-/// Of more, only those of which there is something to say.
+/// For a plan with more nodes than this, the table omits healthy nodes that are pending, staged or
+/// updated.
 const NODES_SHOWN: usize = 30;
 const PLANS: &[Column<Plan>] = columns![Plan:
     "PLAN" id, "KIND" kind, "VERSION" version, "STATUS" status, "CREATED" created_at, "BY" creator,
@@ -304,6 +306,7 @@ async fn execute(session: &Session, args: ExecuteArgs) -> Done {
     Ok(Exit::Reached)
 }
 
+/// Runs `plan override`: overrides a safety check, or withdraws the override.
 async fn pass(session: &Session, plan: &str, gate: &str, withdraw: bool) -> Done {
     if withdraw {
         let path = format!("/plans/{plan}/overrides/{gate}");
@@ -318,7 +321,7 @@ async fn pass(session: &Session, plan: &str, gate: &str, withdraw: bool) -> Done
     act(session, plan, &format!("overrides/{gate}"), &Nothing {}).await
 }
 
-/// `whole` is what programs get.
+/// Prints a plan and its nodes as tables, or `response` as JSON or YAML.
 pub fn print(session: &Session, whole: &impl Serialize, plan: &Plan) {
     let format = session.globals.output;
     output::fields(format, whole, plan, PLAN);
@@ -358,6 +361,7 @@ pub fn print_shown(session: &Session, answer: &ShownPlan) {
     output::note_age(answer.stale_ms);
 }
 
+/// Prints the response to a write, which contains either the whole plan or only its ID.
 pub fn print_written(session: &Session, answer: &PlanWritten) {
     const ID: &[Column<PlanId>] = &[("plan", |id| output::cell(id))];
     match &answer.plan {
@@ -384,12 +388,14 @@ pub async fn resume(
     watch::act(session, &path, &body, asked).await
 }
 
+/// Posts to `/plans/{plan}/{action}` and prints the result without following the plan.
 pub async fn act(session: &Session, plan: &str, verb: &str, body: &impl Serialize) -> Done {
     let path = format!("/plans/{plan}/{verb}");
     afterwards(session, &session.client.post(&path, body).await?).await
 }
 
-/// Whoever reads it wants to know where the cluster stands now; a program gets the plan.
+/// Prints the result of a change to a plan: the cluster's status for table output, and the plan for
+/// other formats.
 pub async fn afterwards(session: &Session, answer: &PlanWritten) -> Done {
     if session.globals.output == Format::Table {
         return status::status(session).await;
@@ -411,7 +417,8 @@ async fn list(session: &Session, status: Option<String>, limit: Option<usize>) -
     Ok(Exit::Reached)
 }
 
-/// The plan that somebody means who names none: the live one, else the newest.
+/// Returns the given plan ID. Defaults to the active plan, or else the newest, and fails if several
+/// plans are active.
 pub async fn meant(session: &Session, named: Option<String>) -> Result<String, Failure> {
     if let Some(named) = named {
         return Ok(named);
@@ -430,7 +437,7 @@ pub async fn meant(session: &Session, named: Option<String>) -> Result<String, F
     })
 }
 
-/// The live plan, else the newest; `None` where there is none.
+/// Returns the first active plan, or else the newest. Returns `None` if no plan exists.
 pub async fn current(session: &Session, cluster: &Cluster) -> Result<Option<Plan>, Failure> {
     if let Some(live) = cluster.live_plans.first() {
         let answer: ShownPlan = session.client.get(&format!("/plans/{live}")).await?;

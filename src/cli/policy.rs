@@ -1,4 +1,5 @@
-//! What may be rolled here, and when that happens without anybody typing it.
+//! The `policy` commands, which show the cluster's release policy and control when signed releases
+//! are rolled automatically.
 
 use std::collections::BTreeSet;
 
@@ -115,6 +116,7 @@ fn signed(repository: &Option<String>) -> String {
     repository.clone().unwrap_or_else(nobody)
 }
 
+/// Formats whether a release would be rolled automatically, followed by a list of the reasons.
 pub fn by_itself(activation: &Activation) -> String {
     let word = match activation.decision {
         ActivationDecision::Allow => "now",

@@ -1,4 +1,5 @@
-//! What a plan would meet, before there is one.
+//! The `plan preview` command: shows what a plan would do and what would block it, without creating
+//! it.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +22,7 @@ const PLAYED: &[Column<Played>] = columns![Played:
     "DURATION" took_ms as lasted,
 ];
 
-/// How the plan would end, with one thing going wrong each time.
+/// Runs `--simulate`: prints the outcome of a dry run of the plan for each failure scenario.
 async fn simulated(session: &Session, body: &CreatePlan) -> Done {
     let answer: Simulated = session.client.preview("/plans/simulate", body).await?;
     output::rows(session.globals.output, &answer, &answer.played, PLAYED);
@@ -46,6 +47,8 @@ fn lasted(ms: &u64) -> String {
     told(*ms)
 }
 
+/// Prints a preview or a dry run. A preview exits with `Exit::Refused` if the plan could not start
+/// now.
 pub async fn preview(session: &Session, body: &CreatePlan, simulate: bool) -> Done {
     if simulate {
         return simulated(session, body).await;
@@ -59,7 +62,7 @@ pub async fn preview(session: &Session, body: &CreatePlan, simulate: bool) -> Do
 /// Requests and prints a preview.
 pub(super) async fn shown(session: &Session, body: &CreatePlan) -> Result<Preview, Failure> {
     let preview: Preview = session.client.preview("/plans/preview", body).await?;
-    // With a rehearsal, the plan is the one document on standard output.
+    // A rehearsal prints its plan afterwards, and JSON or YAML output must be a single document.
     if !body.rehearse_only || !preview.ready || session.globals.output == Format::Table {
         show_preview(session, &preview);
     }
@@ -94,7 +97,7 @@ fn show_preview(session: &Session, answer: &Preview) {
     }
 }
 
-/// Some origins tell no size, and their files can be fetched all the same.
+/// Formats the release's size. Some servers report no size for a file that can still be fetched.
 fn artifact(node: &PreviewNode) -> String {
     let looked = node.disk_free_bytes.is_some() && node.artifact_error.is_none();
     match node.artifact_bytes {

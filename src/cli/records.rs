@@ -1,4 +1,5 @@
-//! How records of the journal are shown: one line each, or whole. Asks nobody.
+//! Formats journal records, either as one-line summaries or with all their fields. Sends no
+//! requests.
 
 use comfy_table::{ContentArrangement, Table, presets};
 
@@ -7,15 +8,17 @@ use super::status::wrapped;
 use crate::api::journal::{Record, Told};
 use crate::journal::record::who;
 
-/// Of a terminal.
+/// The width at which output is wrapped.
 const COLUMNS: u16 = 100;
-/// Fits "the cluster" and most names; where records come one by one, it is not known what the next ones need.
+/// Width of the actor column when records are streamed and later names are not known yet. Fits "the
+/// cluster" and most names.
 const WHO_USUAL: usize = 12;
 const WHO_MAX: usize = 24;
 
+/// The column that `-o name` prints: each record's position in the journal.
 pub const PLACES: &[Column<Record>] = &[("POSITION", |record| record.place().to_string())];
 
-/// Under a heading.
+/// Formats records as aligned lines under a heading.
 pub fn lines(records: &[Record]) -> Vec<String> {
     let names = records.iter().map(|record| who(&record.actor));
     let width = names.map(|name| name.chars().count()).max();
@@ -25,12 +28,12 @@ pub fn lines(records: &[Record]) -> Vec<String> {
     std::iter::once(heading).chain(lines).collect()
 }
 
-/// One that stands alone.
+/// Formats a single record, without a heading.
 pub fn line(record: &Record) -> String {
     line_of(record, WHO_USUAL)
 }
 
-/// Every record with all that it holds, in as many lines as that takes.
+/// Prints a table of records with their positions and all their fields.
 pub fn whole(records: &[Record]) {
     let mut table = Table::new();
     table
@@ -55,7 +58,7 @@ fn line_of(record: &Record, width: usize) -> String {
 }
 
 fn columns(time: &str, who: &str, width: usize, what: &str) -> String {
-    // Reasons and causes are other people's text.
+    // Reasons and causes are untrusted text, so replace control characters.
     let plain = what.chars().map(|c| if c.is_control() { ' ' } else { c });
     let what = plain.collect::<String>();
     let before = format!("{time:<19}  {:<width$}  ", cut(who, width));
@@ -78,7 +81,8 @@ fn time(record: &Record) -> String {
     at.unwrap_or("-").replace('T', " ")
 }
 
-/// In words where this program has some, else by the fact's own name and fields.
+/// Describes a record's fact and reason. If this CLI has no message for the fact, uses the server's
+/// text, or else the fact's name and fields.
 fn what(record: &Record) -> String {
     let known = record.fact.known().and_then(|fact| fact.sentence());
     let said = known.or_else(|| record.told.clone());

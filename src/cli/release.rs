@@ -1,4 +1,5 @@
-//! Signed releases, for those who roll them.
+//! The `release` commands for operators: trust a repository, and list, upload, import and
+//! quarantine releases. The commands for publishers are in `sign`.
 
 mod one;
 
@@ -234,6 +235,8 @@ async fn upload(session: &Session, version: &str, file: PathBuf) -> Result<(), F
     Ok(())
 }
 
+/// Builds the request for `release trust` from the root file and an optional local copy of the
+/// repository.
 fn trusted(
     root: PathBuf,
     url: String,
@@ -256,7 +259,8 @@ fn trusted(
     })
 }
 
-/// The newest release that can be rolled is sent along: it needs no web server then, also where it is rolled by itself.
+/// Imports a repository's metadata from a local copy, and uploads the newest release that can be
+/// rolled. Manual and automatic rolls of that release then need no web server.
 async fn import(session: &Session, copy: PathBuf) -> Result<(), Failure> {
     let files = carried::metadata(&copy).map_err(Failure::usage)?;
     let body = ImportMetadata { files };
@@ -275,7 +279,8 @@ async fn import(session: &Session, copy: PathBuf) -> Result<(), Failure> {
     let Some(&newest) = rollable.peek() else {
         return Ok(());
     };
-    // An export has the files of one release. Of a copy without any, what is missing is told.
+    // An export contains only one release's files, so prefer a release that is in the copy. If
+    // there is none, the upload reports what is missing.
     let there = carried::files(&copy).map_err(Failure::usage)?;
     let newest = rollable
         .find(|release| there.contains(&release.file_sha256))

@@ -1,4 +1,5 @@
-//! `restart`: for changed settings, or a database that should begin afresh.
+//! The `restart` command: a rolling restart of the databases on their current release, for example
+//! to apply changed settings.
 
 use clap::Args;
 
@@ -34,7 +35,7 @@ pub async fn restart(session: &Session, args: RestartArgs) -> Done {
     carry_out(session, body, args.detach, previewed).await
 }
 
-/// What would happen, or why nothing should.
+/// Describes the restart for the confirmation prompt, or returns the reasons that it cannot start.
 pub fn previewed(preview: &Preview) -> Result<String, String> {
     let red = problems(preview);
     if !red.is_empty() {

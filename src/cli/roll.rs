@@ -1,4 +1,7 @@
-//! The verbs of an ordinary day, and `roll`: preview, ask, create, execute, watch.
+//! The `roll` command, and the dispatch of `restart` and `rollback`.
+//!
+//! `run_plan` is the flow that `roll`, `restart` and `node drain` share: preview the plan, ask for
+//! confirmation, create the plan, start it and watch it until it ends.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -51,7 +54,7 @@ pub enum Verbs {
     Rollback(RollbackArgs),
 }
 
-/// What a new plan is about.
+/// The release, nodes and options of a new update plan.
 #[derive(Debug, Args)]
 pub struct Release {
     /// Version that the new binary reports, such as 1.2.3 or v1.2.3
@@ -110,7 +113,7 @@ pub struct RollArgs {
 }
 
 impl Release {
-    /// As the API takes it. A file is sent before.
+    /// Converts the arguments to a plan request. Uploads the release first if `--file` was given.
     pub(super) async fn asked(self, session: &Session) -> Result<CreatePlan, Failure> {
         let (url, sha256, archive_sha256) = match self.file {
             Some(file) => {
@@ -148,13 +151,14 @@ async fn roll(session: &Session, args: RollArgs) -> Done {
     update(session, body, args.detach).await
 }
 
-/// `roll --scope`.
+/// Runs `scope cutover`, which is equivalent to `roll --scope`.
 pub(super) async fn of_scope(session: &Session, scope: NodeName, mut args: RollArgs) -> Done {
     args.release.chosen.scope = Some(scope);
     roll(session, args).await
 }
 
-/// Another release in the place of this plan's: for its nodes and in its way, where nothing else is said.
+/// Runs `plan supersede`: cancels a plan and rolls another release. The new plan inherits the nodes
+/// and options that the arguments do not override.
 pub(super) async fn supersede(session: &Session, id: PlanId, release: Release) -> Done {
     let ShownPlan { plan, .. } = session.client.get(&format!("/plans/{id}")).await?;
     let body = release.asked(session).await?.in_place_of(&plan);
@@ -169,7 +173,8 @@ pub(super) async fn supersede(session: &Session, id: PlanId, release: Release) -
     update(session, body, false).await
 }
 
-/// What is wrong with the new one is found out before anything is cancelled.
+/// Previews the replacement for plan `id`, so that a working plan is not cancelled for one that
+/// cannot start. If `id` is active, the rejection that it causes is ignored.
 async fn check_successor(
     session: &Session,
     id: PlanId,
@@ -188,7 +193,8 @@ async fn check_successor(
     }
 }
 
-/// An update that has ended is rolled again as it was asked for. Nodes that run its release are left alone.
+/// Runs `plan continue`: repeats an ended update with the same release and options. Nodes that
+/// already run the release are not restarted.
 pub(super) async fn go_on(session: &Session, id: &str, data: DataArgs) -> Done {
     let ShownPlan { plan, .. } = session.client.get(&format!("/plans/{id}")).await?;
     if plan.kind != Kind::Update || plan.ended_at.is_none() {
@@ -205,7 +211,8 @@ async fn update(session: &Session, body: CreatePlan, detach: bool) -> Done {
     carry_out(session, body, detach, |preview| previewed(preview, version)).await
 }
 
-/// What runs now ends, and every node in hand is put back or finished.
+/// Cancels the active plan so that `body` can replace it, and waits until every node in progress is
+/// finished or reverted.
 async fn make_way(
     session: &Session,
     named: Option<PlanId>,
@@ -230,13 +237,16 @@ async fn make_way(
     }
     confirm::agree(session, &format!("Cancel {id} ({})?", summary.headline))?;
     let path = format!("/plans/{id}/cancel");
-    // Its own end is no answer to what was asked.
+    // Discard the cancelled plan's exit code. The command's result is that of the new plan.
     watch::act(session, &path, &Nothing {}, |_| PlanStatus::Cancelled)
         .await
         .map(drop)
 }
 
-/// Preview, ask, create, execute, watch. Whoever says no, or is told no, leaves no plan behind.
+/// Previews a plan, asks for confirmation, then creates, starts and watches it.
+///
+/// `describe_preview` returns the text to confirm, or the reasons that the plan cannot start. No
+/// plan is created if it returns an error or the user declines.
 pub(super) async fn carry_out(
     session: &Session,
     body: CreatePlan,
@@ -255,7 +265,7 @@ pub(super) async fn carry_out(
     };
     if detach {
         note!("started plan {id}. To follow it, run `aegis-updates watch {id}`");
-        // A program reads it as it is now that it has begun.
+        // For machine-readable output, fetch the plan again to print its state after the start.
         if session.globals.output != Format::Table {
             let shown: ShownPlan = session.client.get(&format!("/plans/{id}")).await?;
             plan::print_shown(session, &shown);
@@ -265,14 +275,16 @@ pub(super) async fn carry_out(
     watch::watch(session, &id, PlanStatus::Completed).await
 }
 
-/// Returns the plan's id, or `None` if the plan is left pending for an operator.
+/// Creates and starts a previewed plan. If the start fails, tries to cancel the plan.
+///
+/// Returns the plan's ID, or `None` if the plan is left pending for an operator.
 pub(super) async fn create_and_execute(
     session: &Session,
     mut body: CreatePlan,
     preview: &Preview,
     detach: bool,
 ) -> Result<Option<String>, Failure> {
-    // What a web server says may have changed since.
+    // Pin the previewed digests, because the files on the web server may have changed since.
     body.sha256 = preview.sha256.map(|sha256| sha256.to_string());
     body.archive_sha256 = preview.archive_sha256.map(|sha256| sha256.to_string());
     let created: PlanWritten = session.client.post("/plan", &body).await?;
@@ -288,7 +300,8 @@ pub(super) async fn create_and_execute(
     let begun = begin(session, &execute, detach).await;
     match &begun {
         Ok(false) => return Ok(None),
-        // It is a colleague's work, too, by now.
+        // Another operator edited the plan. Leave it pending, because cancelling would discard that
+        // work.
         Err(Failure::Client(Error::Refused(refused))) if refused.is_outdated() => {
             note!(
                 "{id} was not started because it was edited in the meantime. To review the changes, run `aegis-updates plan diff {id}`"
@@ -311,12 +324,14 @@ pub(super) async fn create_and_execute(
     Ok(Some(id))
 }
 
+/// Returns whether every selected node already runs the release.
 fn is_done(preview: &Preview) -> bool {
     let mut nodes = preview.waves.iter().flatten();
     nodes.all(|node| node.already_there)
 }
 
-/// What would happen, or why nothing should.
+/// Describes the roll to version `to` for the confirmation prompt, or returns the reasons that it
+/// cannot start.
 pub fn previewed(preview: &Preview, to: &str) -> Result<String, String> {
     let red = problems(preview);
     if !red.is_empty() {
@@ -344,7 +359,7 @@ pub fn previewed(preview: &Preview, to: &str) -> Result<String, String> {
     Ok(with_cautions(way, &preview.cautions))
 }
 
-/// From where to where, and in which order.
+/// Formats the old and new versions, the release's size, and the nodes in update order.
 fn way(preview: &Preview, to: &str) -> String {
     let nodes: Vec<_> = preview.waves.iter().flatten().collect();
     let (there, moved): (Vec<&PreviewNode>, Vec<_>) =
@@ -370,6 +385,7 @@ fn way(preview: &Preview, to: &str) -> String {
     format!("{from}{to}{size}, {how}: {nodes}{there}")
 }
 
+/// Describes how many nodes are updated at a time.
 pub(super) fn pace(preview: &Preview) -> String {
     match preview.waves.as_slice() {
         [wave] if wave.len() > 1 => "all at once".to_owned(),
@@ -378,10 +394,10 @@ pub(super) fn pace(preview: &Preview) -> String {
     }
 }
 
-/// Everything that speaks against it now, with what helps.
+/// Returns every reason that the previewed plan cannot start now, with remedies.
 pub(super) fn problems(preview: &Preview) -> Vec<String> {
     let mut found = Vec::new();
-    // What is refused runs no gate.
+    // The safety checks do not run for a rejected plan, so there is nothing else to report.
     if let Some(refused) = &preview.refused {
         return vec![format!("{refused}\n  help: {}", refused.remedy)];
     }
@@ -411,7 +427,8 @@ pub(super) fn problems(preview: &Preview) -> Vec<String> {
     found
 }
 
-/// Executes it, as soon as others approved it where that is asked for. `false`: it still waits for that.
+/// Starts a plan, first waiting for approvals if it needs them. Returns `false` if the command
+/// stopped waiting and the plan is still pending.
 async fn begin(session: &Session, body: &Execute, detach: bool) -> Result<bool, Failure> {
     loop {
         match execute(session, body).await {
@@ -425,7 +442,8 @@ async fn begin(session: &Session, body: &Execute, detach: bool) -> Result<bool, 
     }
 }
 
-/// Under a key of its own: the flag's belongs to the creation.
+/// Sends the request that starts a plan. It uses a derived idempotency key, because the create
+/// request has already used the one from `--idempotency-key`.
 async fn execute(session: &Session, body: &Execute) -> Result<(), Failure> {
     let key = session.globals.idempotency_key.as_ref();
     let key = key.map(|key| format!("{key}-execute"));
@@ -436,6 +454,7 @@ async fn execute(session: &Session, body: &Execute) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Prepends a wrapped `warning:` line to `text` for each warning.
 pub(super) fn with_cautions(text: String, cautions: &[String]) -> String {
     let caution = |caution: &String| {
         let lines = wrapped(&format!("warning: {caution}"), WIDTH, "    ");

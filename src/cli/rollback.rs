@@ -1,4 +1,5 @@
-//! `rollback`: which update is meant, what is asked before, and the way back to its end.
+//! The `rollback` command: selects the update to roll back, asks for confirmation, and follows the
+//! rollback until it ends.
 
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ use crate::client::Error;
 use crate::decision::waiting::{Wait, WaitKind};
 use crate::http::steering::Restorable;
 
-/// How long the way back waits for a host that still works on its node.
+/// How long to keep retrying the rollback request while a host is still working on its node.
 const BUSY_MAX: Duration = Duration::from_secs(300);
 const AGAIN: Duration = Duration::from_secs(1);
 
@@ -47,7 +48,8 @@ pub(super) async fn run(session: &Session, args: RollbackArgs) -> Done {
     }
 }
 
-/// Of a named plan, else of the newest update. Typed again it shows the way back that runs.
+/// Rolls back the given plan, or the newest update. If the newest update is already being rolled
+/// back, follows that rollback instead.
 pub(super) async fn rollback(session: &Session, named: Option<String>, data: DataArgs) -> Done {
     let summary: Summary = session.client.get("/summary").await?;
     let is_meant = |update: &&NewestUpdate| {
@@ -76,7 +78,7 @@ pub(super) async fn rollback(session: &Session, named: Option<String>, data: Dat
                 "nothing to roll back: no update has changed a node yet",
             ));
         }
-        // It is refused, with the reason: there is nothing to ask.
+        // Skip the prompt: the server rejects the request and gives the reason.
         (Some(update), _) if update.past_no_return => update.plan.to_string(),
         (Some(update), _) => {
             let question = way_back(&summary, update);
@@ -97,7 +99,7 @@ pub(super) async fn rollback(session: &Session, named: Option<String>, data: Dat
     go_back(session, &id, &data.rollback()).await
 }
 
-/// `rollback --restore`. An update that is still live is cancelled first.
+/// Runs `rollback --restore`. An update that is still active is cancelled first.
 async fn restore(session: &Session, named: Option<String>) -> Done {
     let summary: Summary = session.client.get("/summary").await?;
     let newest = summary.newest_update.as_ref().filter(|_| named.is_none());
@@ -137,16 +139,19 @@ async fn restore(session: &Session, named: Option<String>) -> Done {
     watch::act(session, &path, &Nothing {}, |_| PlanStatus::RolledBack).await
 }
 
+/// Requests the rollback and follows it. Retries for up to `BUSY_TIMEOUT` while the cluster is not
+/// ready.
 async fn go_back(session: &Session, id: &str, body: &RollBack) -> Done {
     let path = format!("/plans/{id}/rollback");
     let until = Instant::now() + BUSY_MAX;
     let (mut told, mut again) = (String::new(), false);
     let was_live = is_live(session, id).await;
     loop {
-        // Of a final plan another one, which does it, is answered.
+        // If the plan has ended, the response contains a new plan that performs the rollback.
         let back = |_: &_| PlanStatus::RolledBack;
         let done = watch::act(session, &path, body, back).await;
-        // The way back of a live plan leaves out a node that was skipped before. Once the plan has ended, it is taken too.
+        // The rollback of an active plan omits nodes that were skipped. A second request, after the
+        // plan has ended, includes them.
         if matches!(done, Ok(Exit::PlanFailed)) && was_live && !again && is_left(session, id).await
         {
             note!("some nodes still run the new release; rolling them back now");
@@ -170,7 +175,8 @@ async fn go_back(session: &Session, id: &str, body: &RollBack) -> Done {
     }
 }
 
-/// While something else is rolled than the newest update, nobody can guess what is to go back.
+/// Fails if a plan other than the newest update or its rollback is active, because it is then
+/// unclear which plan to roll back.
 fn one_is_meant(summary: &Summary, update: Option<&NewestUpdate>) -> Result<(), Failure> {
     let Some(update) = update else {
         return Ok(());
@@ -189,20 +195,21 @@ fn one_is_meant(summary: &Summary, update: Option<&NewestUpdate>) -> Result<(), 
     }
 }
 
-/// Assumes so if the plan cannot be read.
+/// Returns whether the plan has not ended yet. Returns `true` if the plan cannot be read.
 async fn is_live(session: &Session, id: &str) -> bool {
     let shown: Result<ShownPlan, _> = session.client.get(&format!("/plans/{id}")).await;
     !shown.is_ok_and(|shown| shown.plan.ended_at.is_some())
 }
 
-/// Some node still runs what this update brought.
+/// Returns whether `id` is the newest update and a node still runs its release.
 async fn is_left(session: &Session, id: &str) -> bool {
     let summary: Result<Summary, _> = session.client.get("/summary").await;
     let update = summary.ok().and_then(|summary| summary.newest_update);
     update.is_some_and(|update| update.plan.to_string() == id && !update.back.is_empty())
 }
 
-/// What `rollback` asks; or, of an update that was taken back already, that there is nothing to ask.
+/// Returns the confirmation prompt for rolling back `update`, with warnings. If a rollback is
+/// running or has finished, returns a message that reports this instead.
 pub fn way_back(summary: &Summary, update: &NewestUpdate) -> String {
     let (to, from) = (&update.to, &update.from);
     let at_work = summary.progress.map(|progress| progress.plan);
@@ -222,7 +229,8 @@ pub fn way_back(summary: &Summary, update: &NewestUpdate) -> String {
     }
     let nodes: Vec<&str> = update.back.iter().map(NodeName::as_str).collect();
     let (nodes, takes) = (few(&nodes), told(update.back_takes_ms));
-    // Going back is the answer to what is wrong with the cluster as a whole.
+    // Warn only about problems on individual nodes. The rollback itself is the remedy for
+    // cluster-wide ones.
     let is_of_node = |wait: &Wait| {
         let mut nodes = summary.nodes.iter();
         nodes.any(|node| wait.subject.as_deref() == Some(node.node.as_str()))

@@ -1,26 +1,29 @@
-//! How every word leaves the program: data to stdout, all else to stderr. A reader that has gone away,
-//! as `head` does, ends the words and not the work.
+//! Terminal output: data goes to stdout, and messages for the user go to stderr.
+//!
+//! Unlike `println!`, these functions do not panic on a write error. If a reader such as `head`
+//! closes the pipe, the output is lost but the command still finishes its work.
 
 use std::io::{self, IsTerminal as _, Write as _};
 
 use super::status::{WIDTH, wrapped};
 
-/// One line, or several, of data.
+/// Prints one or more lines to stdout, ignoring write errors.
 pub fn data(text: &str) {
     let _ = written(text);
 }
 
-/// As [`data`], for whoever must know when to stop.
+/// Like `data`, but returns the write error so that a streaming command can stop.
 pub fn written(text: &str) -> io::Result<()> {
     writeln!(io::stdout(), "{text}")
 }
 
-/// For a person, as it is.
+/// Prints a message to stderr without wrapping it.
 pub fn remark(text: &str) {
     let _ = writeln!(std::io::stderr(), "{text}");
 }
 
-/// For a person: on a terminal within its width, elsewhere as it is, since programs look for words in it.
+/// Prints a message to stderr. The message is wrapped only on a terminal, because scripts search it
+/// for phrases.
 pub fn tell(text: &str) {
     match io::stderr().is_terminal() {
         true => remark(&fitted(text)),
@@ -28,8 +31,8 @@ pub fn tell(text: &str) {
     }
 }
 
-/// What is to be typed stays on one line, so that it can be copied: a line that is a command, and what stands in
-/// backticks.
+/// Wraps text to `WIDTH`. Commands stay on one line so that they can be copied: a line that starts
+/// with `aegis-updates` and text in backticks are never split.
 fn fitted(text: &str) -> String {
     const GLUE: &str = "\0";
     let fit = |line: &str| {
@@ -46,12 +49,12 @@ fn fitted(text: &str) -> String {
     text.lines().map(fit).collect::<Vec<_>>().join("\n")
 }
 
-/// The last lines that a person was told, from a terminal.
+/// Erases the last `lines` lines that were printed to stderr, which must be a terminal.
 pub fn erase(lines: usize) {
     let _ = write!(std::io::stderr(), "\x1b[{lines}A\x1b[J");
 }
 
-/// A line for a person, formatted as `format!` does.
+/// Formats a message like `format!` and prints it to stderr, wrapped if stderr is a terminal.
 macro_rules! note {
     ($($part:tt)*) => {
         $crate::cli::say::tell(&format!($($part)*))

@@ -1,4 +1,4 @@
-//! Scopes: groups of nodes that are rolled on their own.
+//! The `scope` commands. A scope is a named group of nodes that can be rolled separately.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

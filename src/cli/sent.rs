@@ -1,4 +1,7 @@
-//! A program on this machine that is sent to a member, from where every node takes it.
+//! Uploads a local release to one member, from which the other hosts fetch it.
+//!
+//! The source can be a binary, an archive that contains one, or a signed release repository as a
+//! directory or an archive. From a repository, only the file of the requested version is uploaded.
 
 use std::fs::File;
 use std::io;
@@ -18,19 +21,22 @@ use crate::api::releases::{Artifact, Release, Releases};
 use crate::base::digest::Digest;
 use crate::plans::version;
 
-/// Where every node gets it now, and by which digests.
+/// The location and digests of an uploaded release.
 pub struct Sent {
+    /// The URL that hosts fetch the release from.
     pub url: String,
+    /// SHA-256 of the binary.
     pub program: String,
-    /// In which the program lies.
+    /// SHA-256 of the archive that contains the binary, if an archive was uploaded.
     pub archive: Option<String>,
 }
 
+/// Uploads a release without recording its version in the cluster state.
 pub async fn sent(session: &Session, file: PathBuf, version: &str) -> Result<Sent, Failure> {
     send(session, file, version, "").await
 }
 
-/// The cluster remembers which version it is.
+/// Uploads a release and records its version, so that a later `roll VERSION` finds it.
 pub async fn upload(session: &Session, file: PathBuf, version: &str) -> Result<Sent, Failure> {
     let encoded: String = url::form_urlencoded::byte_serialize(version.as_bytes()).collect();
     send(session, file, version, &format!("?version={encoded}")).await
@@ -89,7 +95,10 @@ async fn send(
     })
 }
 
-/// Of the files in a repository the one that is meant: what the trusted one has for this version.
+/// Returns the file digest that the trusted repository lists for this version and platform. The
+/// digest identifies the file to upload from a local copy of the repository.
+///
+/// Returns `None` if `file` is neither a directory nor an archive, or if the version is not signed.
 async fn signed(session: &Session, file: &Path, version: &str) -> Result<Option<Digest>, Failure> {
     if !file.is_dir() && !File::open(file).is_ok_and(|file| archive::is_one(&file)) {
         return Ok(None);
@@ -102,7 +111,7 @@ async fn signed(session: &Session, file: &Path, version: &str) -> Result<Option<
     Ok(releases.find(is_it).map(|release| release.file_sha256))
 }
 
-/// In the directory of a repository.
+/// Finds the release's file in the `targets` directory of a repository.
 fn lying_in(repository: &Path, version: &str, signed: Option<Digest>) -> Result<PathBuf, Failure> {
     let absent = || {
         let repository = repository.display();
@@ -119,7 +128,10 @@ fn lying_in(repository: &Path, version: &str, signed: Option<Digest>) -> Result<
     found.map(|entry| entry.path()).ok_or_else(absent)
 }
 
-/// `None`: it is not in there, and the member that gets the whole says what is.
+/// Extracts the file with the digest `wanted` into a temporary directory.
+///
+/// Returns `None` if it cannot be extracted. The whole archive is then uploaded, and the member
+/// reports which binary it contains.
 fn taken_out(archive: &File, wanted: &Digest) -> Option<(TempDir, Digest)> {
     let directory = tempfile::tempdir().ok()?;
     let path = program_in(directory.path());

@@ -1,4 +1,5 @@
-//! Signed releases, for those who make them. It needs no cluster.
+//! The `release` commands for publishers, which create, sign and publish a release repository. They
+//! work on local files and need no cluster.
 
 mod add;
 
@@ -16,7 +17,7 @@ use crate::base::duration::Millis;
 use crate::plans::version;
 use crate::releases::certificate::Certificate;
 
-/// Works on files alone.
+/// The `release` commands that work only on local files.
 #[derive(Debug, Subcommand)]
 pub enum Make {
     /// Generate a signing key pair
@@ -156,7 +157,7 @@ pub struct Signing {
     lasts: Millis,
 }
 
-/// What was done, in a line.
+/// Runs a publisher command and returns the text to print. `reason` is the value of `--reason`.
 pub async fn make(verb: Make, reason: Option<&str>) -> Result<String, String> {
     match verb {
         Make::Keygen { file } => {

@@ -1,4 +1,5 @@
-//! Maintenance snapshots: what the cluster's records were, proven by a majority of the members.
+//! The `snapshot` commands. A state snapshot is a digest of the operator-managed cluster state,
+//! signed by a majority of the members. It is unrelated to Raft snapshots.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,7 +18,7 @@ use crate::base::ids::{NodeName, SnapshotId};
 use crate::base::text::few;
 use crate::journal::record::who;
 
-/// Members answer within milliseconds.
+/// Interval between polls for the result. Members usually respond within milliseconds.
 const PAUSE: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Subcommand)]
@@ -118,7 +119,7 @@ pub async fn run(session: &Session, Verbs::Snapshot(verb): Verbs) -> Done {
     Ok(Exit::Reached)
 }
 
-/// A line for each thing that is to be said of it.
+/// Lists the members whose state matches, differs or is not reported yet, with a line per group.
 fn found(snapshot: &Snapshot) -> String {
     let groups = [
         ("matches on", &snapshot.members),
@@ -141,7 +142,7 @@ fn backups(backups: &BTreeMap<NodeName, Option<String>>) -> String {
     output::cell(&lines.reduce(|all, line| all + "\n" + &line))
 }
 
-/// Waits for its end, or until `--timeout`.
+/// Proposes a state snapshot and waits until it ends or `--timeout` expires.
 pub(super) async fn take(session: &Session, body: ProposeSnapshot) -> Result<Snapshot, Failure> {
     let answer: ShownSnapshot = session.client.post("/snapshots", &body).await?;
     let proposed = answer.snapshot;

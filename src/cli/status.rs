@@ -1,4 +1,8 @@
-//! The cluster at one look, and what it waits for: sentences and the commands that help, within the terminal's width.
+//! The `status` and `explain` commands, which render the cluster summary as text.
+//!
+//! The summary contains a verdict (the cluster's overall state, such as OK or ATTENTION), the state
+//! of each node, and a list of waits. A wait is a condition that the cluster is waiting on or
+//! reporting, with the commands that resolve it.
 
 mod nodes;
 
@@ -15,10 +19,12 @@ use crate::base::duration::told;
 use crate::base::text::few;
 use crate::decision::waiting::{Help, Wait, WaitKind};
 
-/// What a terminal has at least, and the most that is read with ease.
+/// The column at which text is wrapped. Most terminals are at least this wide, and longer lines are
+/// hard to read.
 pub const WIDTH: usize = 100;
 const BAR: usize = 20;
-/// Of waits that are alike, as when a whole rack is silent.
+/// Maximum number of waits with the same code to print in full. An unreachable rack, for example,
+/// causes one per host.
 const ALIKE_MAX: usize = 5;
 
 pub(super) async fn status(session: &Session) -> Done {
@@ -35,7 +41,8 @@ pub(super) async fn status(session: &Session) -> Done {
     Ok(Exit::Reached)
 }
 
-/// Who looks because something is wrong must not have to search for it.
+/// Returns the commands that cancel the running plans, so that an operator does not have to look
+/// them up during an incident.
 fn stops(summary: &Summary) -> Vec<String> {
     let moves = matches!(summary.verdict, Verdict::Updating | Verdict::Restarting);
     let Some(progress) = summary.progress.filter(|_| moves) else {
@@ -53,7 +60,7 @@ fn stops(summary: &Summary) -> Vec<String> {
     [vec![String::new()], stop].concat()
 }
 
-/// Of one plan, else of the whole cluster.
+/// Runs `explain` for the given plan, or for the whole cluster.
 pub(super) async fn explain(session: &Session, named: Option<String>) -> Done {
     let format = session.globals.output;
     match named {
@@ -85,13 +92,13 @@ fn print(lines: &[String]) {
     output::line(&lines.join("\n"));
 }
 
-/// On stdout, where nobody has asked for plain text.
+/// Returns whether to use colour: stdout is a terminal and `NO_COLOR` is unset or empty.
 pub fn is_coloured() -> bool {
     let plain = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
     !plain && std::io::stdout().is_terminal()
 }
 
-/// The verdict first, then a line a node, then what helps.
+/// Renders the status screen: the verdict, the nodes, and then the waits with their remedies.
 pub fn screen(summary: &Summary, coloured: bool) -> Vec<String> {
     let mut lines = wrapped(&first_line(summary), WIDTH, "    ");
     if coloured && let Some(first) = lines.first_mut() {
@@ -110,11 +117,11 @@ pub fn screen(summary: &Summary, coloured: bool) -> Vec<String> {
     lines.extend(why_back(summary));
     lines.push(String::new());
     lines.extend(nodes::lines(&summary.nodes));
-    // Of what ends by itself only where something else would follow.
+    // Show a transient wait only if it has a deadline after which something else happens.
     let passing = |wait: &&Wait| wait.kind == WaitKind::Passing && wait.left_ms.is_none();
     let said: Vec<&Wait> = summary.waits.iter().filter(|wait| !passing(wait)).collect();
     lines.extend(told_of(summary, &said));
-    // What is offered waits for nobody.
+    // An informational wait needs no action, so the cluster still counts as idle.
     let is_offer = |wait: &&&Wait| wait.kind == WaitKind::Offer;
     let is_quiet = summary.verdict == Verdict::Ok && said.iter().all(|wait| is_offer(&wait));
     lines.extend(not_begun(summary, is_quiet));
@@ -126,7 +133,8 @@ pub fn screen(summary: &Summary, coloured: bool) -> Vec<String> {
     lines
 }
 
-/// Else the line below it, about the update before, would be taken for this one.
+/// Reports a roll that failed before it changed any node. Without this, the "Last update" line
+/// about the previous update would be mistaken for that roll.
 fn not_begun(summary: &Summary, is_quiet: bool) -> Vec<String> {
     let Some(tried) = summary.not_begun.as_ref().filter(|_| is_quiet) else {
         return Vec::new();
@@ -138,7 +146,10 @@ fn not_begun(summary: &Summary, is_quiet: bool) -> Vec<String> {
     lines
 }
 
-/// What the first line says already is not said again, only what helps.
+/// Renders waits, grouping those beyond `MAX_SIMILAR_WAITS` by code.
+///
+/// With the ATTENTION verdict, the headline already describes the first wait, so only its remedies
+/// are printed.
 fn told_of(summary: &Summary, waits: &[&Wait]) -> Vec<String> {
     let mut lines = Vec::new();
     let mut alike: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
@@ -167,6 +178,7 @@ fn told_of(summary: &Summary, waits: &[&Wait]) -> Vec<String> {
     lines
 }
 
+/// Formats the verdict and the headline, with a progress bar if exactly one plan is running.
 fn first_line(summary: &Summary) -> String {
     let mut line = format!("{}  {}", word(summary.verdict), summary.headline);
     let moves = matches!(
@@ -179,7 +191,7 @@ fn first_line(summary: &Summary) -> String {
         let (done, total) = (progress.done, progress.total);
         let bar = format!("{}>{}", "=".repeat(full), ".".repeat(BAR - full));
         line.push_str(&format!("  [{bar}]  {done} of {total}"));
-        // A node that may go back is in nobody's plan.
+        // Omit the estimate while a node may be rolled back, because it does not include that time.
         let may_end = |wait: &Wait| wait.code == "host_working" && wait.next.is_some();
         let left_ms = progress.left_ms.filter(|left_ms| *left_ms >= 1_000);
         if let Some(left_ms) = left_ms.filter(|_| !summary.waits.iter().any(may_end)) {
@@ -202,7 +214,8 @@ const fn word(verdict: Verdict) -> &'static str {
     }
 }
 
-/// What the newest update did, and how it is undone: nobody has to.
+/// Describes the outcome of the newest update. If the cluster is idle, adds the optional commands
+/// to roll it back or lift its quarantine.
 fn newest(update: &NewestUpdate, is_quiet: bool) -> Vec<String> {
     let Some(ended_ms_ago) = update.ended_ms_ago else {
         return Vec::new();
@@ -233,7 +246,7 @@ fn newest(update: &NewestUpdate, is_quiet: bool) -> Vec<String> {
     };
     let mut lines = vec![String::new()];
     lines.extend(wrapped(&format!("Last update: {came}"), WIDTH, "    "));
-    // Where something is wrong its own commands are enough.
+    // If something is wrong, the waits already list the relevant commands.
     if is_quiet {
         lines.extend(let_in(update));
     }
@@ -247,7 +260,7 @@ fn newest(update: &NewestUpdate, is_quiet: bool) -> Vec<String> {
     lines
 }
 
-/// How a release that never got healthy is rolled again.
+/// Returns the command that lifts the quarantine, if the update's release is quarantined.
 pub fn let_in(update: &NewestUpdate) -> Vec<String> {
     let to = &update.to;
     match update.in_quarantine {
@@ -259,7 +272,7 @@ pub fn let_in(update: &NewestUpdate) -> Vec<String> {
     }
 }
 
-/// What `explain` says of the whole cluster.
+/// Renders the output of `explain` for the whole cluster.
 pub fn reasons(summary: &Summary) -> Vec<String> {
     let mut lines = wrapped(&first_line(summary), WIDTH, "    ");
     let is_quiet = summary.waits.is_empty() && summary.verdict == Verdict::Ok;
@@ -269,7 +282,7 @@ pub fn reasons(summary: &Summary) -> Vec<String> {
     lines.extend(why_back(summary));
     let waits: Vec<&Wait> = summary.waits.iter().collect();
     lines.extend(told_of(summary, &waits));
-    // What it may come from.
+    // The newest update may be the cause of a problem.
     if (is_quiet || summary.verdict == Verdict::Attention)
         && let Some(update) = &summary.newest_update
     {
@@ -278,7 +291,7 @@ pub fn reasons(summary: &Summary) -> Vec<String> {
     lines
 }
 
-/// Of what leads back by itself, or was given a reason.
+/// Returns the reason for the running rollback, if it is automatic or the operator gave one.
 fn why_back(summary: &Summary) -> Vec<String> {
     let turned = summary.progress.map(|progress| progress.plan);
     let update = summary.newest_update.as_ref();
@@ -293,6 +306,7 @@ fn why_back(summary: &Summary) -> Vec<String> {
     }
 }
 
+/// Renders the output of `explain` for one plan.
 fn explained(answer: &Explanation) -> Vec<String> {
     let status = output::cell(&answer.status);
     let is_said = |why: &&String| answer.waits.iter().any(|wait| wait.detail.contains(*why));
@@ -307,9 +321,10 @@ fn explained(answer: &Explanation) -> Vec<String> {
     lines
 }
 
-/// What, since when, until when, what happens by itself, and what to type.
+/// Renders one wait: the condition, how long it has lasted, what happens next and when, and the
+/// commands that resolve it.
 pub fn sentence(wait: &Wait) -> Vec<String> {
-    // A node's name is written as it is.
+    // Do not capitalize a node's name.
     let named = wait
         .subject
         .as_ref()
@@ -338,7 +353,8 @@ fn capital(text: &str) -> String {
     first.into_iter().flatten().chain(letters).collect()
 }
 
-/// A command stands on a line of its own where both do not fit on one, and is never broken.
+/// Renders remedies as a label and a command. If any pair is too wide, each command gets its own
+/// line. Commands are never wrapped.
 fn helps(help: &[Help]) -> Vec<String> {
     let width = help.iter().map(|help| help.when.chars().count()).max();
     let width = width.unwrap_or(0) + 1;
@@ -355,7 +371,7 @@ fn helps(help: &[Help]) -> Vec<String> {
     help.iter().flat_map(line).collect()
 }
 
-/// Breaks a text at its spaces; later lines begin with `indent`.
+/// Wraps text at spaces to `width` columns. Continuation lines start with `indent`.
 pub fn wrapped(text: &str, width: usize, indent: &str) -> Vec<String> {
     let mut lines = vec![String::new()];
     let mut length = 0;

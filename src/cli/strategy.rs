@@ -1,4 +1,7 @@
-//! The flags of a plan's strategy, under the API's names. What is not given stays the server's default.
+//! The flags that set a plan's strategy: its pace, timeouts and failure handling.
+//!
+//! The structs are serialized into the request, so their field names must match the API's. Omitted
+//! flags keep the server's defaults.
 
 use clap::Args;
 use serde::Serialize;
@@ -94,7 +97,7 @@ pub struct StrategyArgs {
     rollback_notice: Option<Millis>,
 }
 
-/// What only a release has to do with.
+/// The strategy flags of an update, including those that a restart or a drain does not take.
 #[derive(Debug, Clone, Default, Args, Serialize)]
 pub struct ReleaseStrategyArgs {
     /// Allow a version older than the running one
@@ -148,7 +151,7 @@ pub struct DeadlineArgs {
     staging: Option<Millis>,
 }
 
-/// What a field of the strategy is where nobody says otherwise.
+/// Returns the default value of a strategy field, spelled as on the command line.
 pub fn default_of(field: &str) -> Option<String> {
     let defaults = serde_json::to_value(Strategy::default()).ok()?;
     let deadlines = defaults.get("deadlines").and_then(|inner| inner.get(field));
@@ -213,7 +216,7 @@ mod tests {
         assert_eq!(next(&fork).unwrap(), strategy(&times));
     }
 
-    /// Every flag has a field: what is left over would be refused.
+    /// Every flag must match a strategy field, because the API rejects unknown fields.
     #[test]
     fn every_flag_is_known_to_the_api() {
         let whole = serde_json::to_value(ReleaseStrategyArgs::default())

@@ -1,4 +1,5 @@
-//! Access tokens. A secret is printed once, when it is made, and kept nowhere.
+//! The `token` commands, which manage API tokens. A secret is printed once, when it is created, and
+//! is not stored.
 
 use std::path::{Path, PathBuf};
 
@@ -101,7 +102,7 @@ pub async fn run(session: &Session, Verbs::Token(verb): Verbs) -> Done {
             let Tokens { tokens, .. } = client.get("/tokens").await?;
             let question =
                 format!("Rotate token {id}? Its current secret stops working immediately.");
-            // Of one that there is not, the cluster says so.
+            // Skip the prompt for an unknown token. The server reports the error.
             if tokens.iter().any(|token| token.id == id) {
                 confirm::agree(session, &question)?;
             }
@@ -134,7 +135,8 @@ fn public_key(path: &Path) -> Result<Base64, Failure> {
     Ok(key.to_vec().into())
 }
 
-/// The secret alone on stdout, so that it can go straight into a file.
+/// Prints a new token. With table output, only the secret goes to stdout, so that it can be
+/// redirected to a file.
 pub fn print_secret(session: &Session, made: &TokenMade) {
     if session.globals.output != Format::Table {
         output::fields(session.globals.output, made, made, MADE);

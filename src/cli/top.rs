@@ -1,4 +1,4 @@
-//! Looking: the whole cluster at once, what a plan waits for, versions.
+//! The top-level read-only commands: `status`, `explain`, `watch`, `version` and `upgrade status`.
 
 use clap::Subcommand;
 use serde::Serialize;
@@ -66,6 +66,7 @@ const VERSIONS: &[Column<NodeVersion>] = columns![NodeVersion:
     "REACHABLE" reachable,
 ];
 
+/// The JSON and YAML output of `status --verbose`.
 #[derive(Serialize)]
 struct All<'a> {
     cluster: &'a Cluster,
@@ -90,7 +91,7 @@ pub async fn run(session: &Session, verbs: Verbs) -> Done {
     }
 }
 
-/// Everything that is known, in tables.
+/// Runs `status --verbose`: prints tables for the cluster, its nodes and the current plan.
 async fn all(session: &Session) -> Done {
     let cluster: Cluster = session.client.get("/cluster").await?;
     let Nodes { nodes, .. } = session.client.get("/nodes").await?;

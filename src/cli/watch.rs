@@ -1,5 +1,8 @@
-//! Follows a plan from member to member until it ends or needs somebody: on a terminal by one screen that is drawn
-//! again each second, elsewhere by a line for each event. All that goes to stderr; what came of it, to stdout.
+//! Follows a plan until it ends or needs an operator, switching to another endpoint if a member
+//! becomes unreachable.
+//!
+//! On a terminal, the status screen is redrawn every second. Otherwise, each journal event is
+//! printed as a line. Progress goes to stderr, and the final result to stdout.
 
 use std::io::IsTerminal as _;
 use std::time::Duration;
@@ -21,23 +24,27 @@ use crate::journal::fact::Fact;
 use crate::plans::progress::Step;
 use crate::plans::spec::Kind;
 
-/// Before the next member is tried, when one was lost.
+/// Delay before reconnecting to the next member after an event stream ends or fails.
 const PAUSE: Duration = Duration::from_millis(300);
-/// Between two screens.
+/// Interval between redraws of the status screen.
 const SECOND: Duration = Duration::from_secs(1);
-/// A member that is well says every few seconds that it is there.
+/// An event stream is abandoned after this long without data. A healthy member sends a keep-alive
+/// every few seconds.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
-/// Where nothing was told for so long, what is waited for is.
+/// After this long without output, print what the plan is waiting for.
 const QUIET_MAX: Duration = Duration::from_secs(30);
-/// Without any member for so long, the plan cannot be watched from here.
+/// The command fails if no member responds for this long.
 const LOST_MAX: Duration = Duration::from_secs(60);
 
-/// `asked`: the end that is what was asked for.
+/// Follows a plan and returns its exit code. `expected` is the final status that counts as success.
 pub(super) async fn watch(session: &Session, id: &str, asked: PlanStatus) -> Done {
     run(session, id, asked, Progress::default()).await
 }
 
-/// Asks for something, and follows the plan that it is about from there: what that did before was told before.
+/// Posts a request that acts on a plan, then follows the plan in the response. Events from before
+/// the request are not printed.
+///
+/// `expected` derives the final status that counts as success from the response.
 pub(super) async fn act(
     session: &Session,
     path: &str,
@@ -54,7 +61,7 @@ pub(super) async fn act(
     run(session, &id, asked(&answer), told).await
 }
 
-/// For programs: each event is a line of JSON on stdout.
+/// Follows a plan and prints each event to stdout as a line of JSON.
 pub(super) async fn as_lines(session: &Session, id: &str) -> Done {
     let told = Progress {
         as_lines: true,
@@ -64,7 +71,7 @@ pub(super) async fn as_lines(session: &Session, id: &str) -> Done {
 }
 
 async fn run(session: &Session, id: &str, asked: PlanStatus, told: Progress) -> Done {
-    // Whoever gives no answer now, or an old one, is borne with below.
+    // A failed or stale response is not conclusive here. `follow` retries such requests.
     if let Ok(known) = shown(session, id).await
         && known.stale_ms.is_none()
         && known.plan.status == PlanStatus::Pending
@@ -86,7 +93,7 @@ async fn run(session: &Session, id: &str, asked: PlanStatus, told: Progress) -> 
     };
     let as_lines = told.as_lines;
     tokio::select! {
-        // First, so that it listens before a line is printed.
+        // Poll Ctrl-C first, so that the signal handler is installed before any line is printed.
         biased;
         _ = tokio::signal::ctrl_c() => {
             note!("detached; the plan is still running. To reattach, run `aegis-updates watch {id}`");
@@ -112,7 +119,8 @@ async fn run(session: &Session, id: &str, asked: PlanStatus, told: Progress) -> 
     }
 }
 
-/// The plan as it is when there is nothing more to wait for.
+/// Prints progress until the plan ends or needs an operator, and returns the plan's state at that
+/// point.
 async fn follow(session: &Session, id: &str, told: Progress) -> Result<ShownPlan, Failure> {
     match std::io::stderr().is_terminal() && !told.as_lines {
         true => redraw(session, id).await,
@@ -120,12 +128,13 @@ async fn follow(session: &Session, id: &str, told: Progress) -> Result<ShownPlan
     }
 }
 
-/// Since when no member has answered.
+/// The time of the first failed request since a member last responded.
 #[derive(Default)]
 struct Lost(Option<Instant>);
 
 impl Lost {
-    /// `Err`: a refusal that stays one, or too long without an answer.
+    /// Records a failed request. Returns the error if it is a permanent rejection, or if no member
+    /// has responded for `OUTAGE_TIMEOUT`.
     fn bear(&mut self, error: Error) -> Result<(), Failure> {
         let stays =
             matches!(&error, Error::Refused(refused) if !matches!(refused.status, 429 | 503));
@@ -137,6 +146,7 @@ impl Lost {
     }
 }
 
+/// Polls the plan and redraws the status screen until the plan stops running.
 async fn redraw(session: &Session, id: &str) -> Result<ShownPlan, Failure> {
     let mut screen = Screen::default();
     let mut lost = Lost::default();
@@ -164,12 +174,13 @@ async fn redraw(session: &Session, id: &str) -> Result<ShownPlan, Failure> {
     }
 }
 
-/// Lines that take the place of those before.
+/// A region of the terminal that is redrawn in place. Holds the number of lines last drawn.
 #[derive(Default)]
 struct Screen(usize);
 
 impl Screen {
-    /// A line that is too long for the terminal is cut, since a broken one would be two to erase.
+    /// Replaces the previous lines. Line wrapping is turned off while drawing, because a wrapped
+    /// line would take more rows than `clear` erases.
     fn draw(&mut self, lines: &[String]) {
         self.clear();
         remark(&format!("\x1b[?7l{}\x1b[?7h", lines.join("\n")));
@@ -184,7 +195,8 @@ impl Screen {
     }
 }
 
-/// What came of it, what it cost, and how it is undone.
+/// Renders the final report of a plan: its outcome, how long nodes were out of rotation, and how to
+/// roll it back.
 pub fn receipt(plan: &Plan, summary: Option<&Summary>) -> Vec<String> {
     let id = plan.id;
     if plan.is_drained() {
@@ -209,7 +221,7 @@ pub fn receipt(plan: &Plan, summary: Option<&Summary>) -> Vec<String> {
         PlanStatus::RolledBack => format!("Rolled back to {versions}{took}{why}"),
         PlanStatus::Failed => format!("{id} failed{took}{why}"),
         PlanStatus::Cancelled => format!("{id} was cancelled{took}{why}"),
-        // The screen below says why.
+        // The status screen that is appended below already shows the reason.
         PlanStatus::Paused
             if summary
                 .zip(plan.detail.as_ref())
@@ -223,7 +235,7 @@ pub fn receipt(plan: &Plan, summary: Option<&Summary>) -> Vec<String> {
     let mut lines = status::wrapped(&came, status::WIDTH, "    ");
     lines.extend(super::data_policy::notes(plan));
     let cost = &plan.cost;
-    // A node that is still out is counted when the plan ends.
+    // The figures omit a node that is still out of rotation until the plan ends.
     if cost.away_most > 0 && plan.ended_at.is_some() {
         let most = cost.away_most;
         let longest = told(cost.away_longest_ms);
@@ -249,6 +261,8 @@ pub fn receipt(plan: &Plan, summary: Option<&Summary>) -> Vec<String> {
     lines
 }
 
+/// Prints the plan's event stream until the plan stops running. Reconnects if the stream ends
+/// early.
 async fn read_events(
     session: &Session,
     id: &str,
@@ -278,6 +292,8 @@ fn goes_on(plan: &Plan) -> bool {
     Exit::of_plan(plan, PlanStatus::Completed) == Exit::StillRunning
 }
 
+/// Returns whether the plan has ended or waits for an operator. Returns `false` if it cannot be
+/// read.
 async fn rests(session: &Session, id: &str) -> bool {
     let shown = shown(session, id).await;
     shown.is_ok_and(|shown| !goes_on(&shown.plan))
@@ -287,14 +303,15 @@ async fn shown(session: &Session, id: &str) -> Result<ShownPlan, Error> {
     session.client.get(&format!("/plans/{id}")).await
 }
 
-/// Puts what happens to a plan into lines.
+/// Formats a plan's journal records as progress lines, omitting consecutive duplicates.
 #[derive(Default)]
 pub struct Teller {
     told: Option<String>,
 }
 
 impl Teller {
-    /// `None` where there is nothing new to say: a plan that is paused and goes on tells some things again.
+    /// Returns the line for a record, or `None` if the record is irrelevant or repeats the previous
+    /// line. Repeats occur when a paused plan resumes.
     pub fn tell(&mut self, record: &Record) -> Option<String> {
         let fact = record.fact.known().filter(concerns)?;
         let told = fact
@@ -305,9 +322,10 @@ impl Teller {
     }
 }
 
+/// The state of the event output, which is kept across reconnections.
 #[derive(Default)]
 struct Progress {
-    /// The last event's place: another member goes on after it.
+    /// The position of the last event. The stream resumes after it when reconnecting.
     last: Option<Place>,
     teller: Teller,
     as_lines: bool,
@@ -315,7 +333,8 @@ struct Progress {
 }
 
 impl Progress {
-    /// Reads until the stream ends, or the plan stands still for somebody; true when anything came.
+    /// Reads server-sent events until the stream ends or the plan waits for an operator. Returns
+    /// whether any data arrived.
     async fn read(
         &mut self,
         session: &Session,
@@ -338,7 +357,8 @@ impl Progress {
         Ok(came)
     }
 
-    /// Whoever reads a log of this later wants to know why nothing happened.
+    /// Prints what the plan is waiting for after `QUIET_INTERVAL` without output, so that a log
+    /// shows why nothing happened.
     async fn explain(&mut self, session: &Session) {
         let since = *self.quiet_since.get_or_insert_with(Instant::now);
         if self.as_lines || since.elapsed() < QUIET_MAX {
@@ -350,7 +370,7 @@ impl Progress {
         }
     }
 
-    /// True when nothing more is to be awaited.
+    /// Handles one event. Returns `true` if the plan has ended or waits for an operator.
     async fn event(&mut self, session: &Session, id: &str, text: &str) -> bool {
         let event = Event::read(text);
         if event.is_end() {
@@ -360,7 +380,7 @@ impl Progress {
         if let Some(line) = event.data.as_ref().filter(|_| self.as_lines) {
             data(line);
         }
-        // A fact that only a newer member knows says nothing here.
+        // Skip facts that were added in a newer version than this CLI.
         let known = event.record().and_then(|record| {
             let fact = record.fact.known()?;
             Some((record, fact))
@@ -377,7 +397,8 @@ impl Progress {
                 estimate(session).await;
                 false
             }
-            // Old events of a plan that went on since are told as well, so the plan itself is asked.
+            // The stream replays old events, and the plan may have resumed since, so check its
+            // current state.
             Fact::PlanStatus { to, .. } if to == "Paused" => rests(session, id).await,
             Fact::StepEntered {
                 step: Step::Drained,
@@ -388,7 +409,7 @@ impl Progress {
     }
 }
 
-/// By name where that is short.
+/// Lists the plan's nodes by name, or returns their count if there are more than five.
 fn nodes_of(plan: &Plan) -> String {
     let names: Vec<&str> = plan.nodes.iter().map(|node| node.node.as_str()).collect();
     match names.len() {
@@ -397,7 +418,8 @@ fn nodes_of(plan: &Plan) -> String {
     }
 }
 
-/// What happens to the plan, and to its nodes while it runs; not how they once joined, or who leads.
+/// Returns whether a fact concerns a plan, or a node while a plan runs. Membership and leader
+/// changes are omitted.
 fn concerns(fact: &Fact) -> bool {
     let of_plan = fact.about().0.is_some();
     of_plan
@@ -411,6 +433,7 @@ fn concerns(fact: &Fact) -> bool {
         )
 }
 
+/// Prints how many nodes are done and the estimated time left.
 async fn estimate(session: &Session) {
     let summary: Result<Summary, _> = session.client.get("/summary").await;
     if let Ok(Summary {

@@ -1,4 +1,5 @@
-//! One signed release: all that is said of it, and whether somebody's own build is the same.
+//! `release show` and `release verify`: the details of one signed release, and its comparison with
+//! a locally rebuilt binary.
 
 use std::path::Path;
 
@@ -26,7 +27,8 @@ pub async fn show(session: &Session, version: &str) -> Done {
     Ok(Exit::Reached)
 }
 
-/// The member that answers has checked the signatures, from its own root on.
+/// Checks that a release can be rolled or, with `rebuilt`, that a local binary is identical to it.
+/// The connected member has already verified the signatures against its trusted root.
 pub async fn verify(session: &Session, version: &str, rebuilt: Option<&Path>) -> Done {
     let release = signed(session, version).await?;
     let Release {

@@ -1,4 +1,5 @@
-//! `release add`: a program, or an archive with it, becomes a signed release.
+//! The `release add` command, which signs a binary, or an archive that contains one, and adds it to
+//! a release repository.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -22,7 +23,7 @@ use crate::releases::certificate::Certificate;
 use crate::releases::manifest::Manifest;
 use crate::releases::provenance::Provenance;
 
-/// With which programs of Linux begin.
+/// The first bytes of an ELF executable.
 const MAGIC: [u8; 4] = *b"\x7fELF";
 
 #[derive(Debug, Args)]
@@ -99,7 +100,7 @@ pub struct Add {
     signing: Signing,
 }
 
-/// As manifests have it.
+/// Parses an absolute time and returns it in the format that release manifests use.
 fn ahead(text: &str) -> Result<String, String> {
     match text.parse() {
         Ok(moment @ Moment::At(_)) => Ok(moment.to_string()),
@@ -107,7 +108,8 @@ fn ahead(text: &str) -> Result<String, String> {
     }
 }
 
-/// Whatever lies in a repository is published: a key, or a page of text, never should be.
+/// Checks that a file is an ELF binary or a supported archive. Everything in a repository is
+/// published, so this keeps a private key or a text file from being added by mistake.
 pub fn is_program(file: &Path) -> Result<(), String> {
     let unread = |error| format!("failed to read {}: {error}", file.display());
     let opened = File::open(file).map_err(unread)?;
@@ -138,7 +140,8 @@ pub async fn add(asked: Add) -> Result<String, String> {
         version: asked.version,
         platform: asked.platform.unwrap_or_else(platform),
         notes: asked.notes,
-        // Who does not know these words would put it in any version's place, or find no way back.
+        // A daemon must reject the release if it does not know one of these fields. Ignoring them
+        // could install the release over an unsupported version, or leave no way to roll back.
         critical: [
             ("program", program.is_some()),
             ("upgrades_from", asked.upgrades_from.is_some()),
@@ -175,7 +178,7 @@ pub async fn add(asked: Add) -> Result<String, String> {
     ))
 }
 
-/// An envelope, alone or in a Sigstore bundle, as build services hand it out.
+/// Reads a DSSE envelope, either bare or inside a Sigstore bundle as build services provide it.
 fn certificate(path: &Path) -> Result<Certificate, String> {
     let read = || -> Result<Certificate, Box<dyn Error>> {
         let whole: Value = serde_json::from_slice(&std::fs::read(path)?)?;
@@ -185,7 +188,8 @@ fn certificate(path: &Path) -> Result<Certificate, String> {
     read().map_err(|why| format!("failed to read certificate {}: {why}", path.display()))
 }
 
-/// `program`: its digest, where it lies in an archive.
+/// Builds the release's provenance if `--source` was given. `program` is the binary's digest if the
+/// file is an archive.
 fn provenance(asked: &Add, program: Option<Digest>) -> Result<Option<Provenance>, String> {
     let Some((source, commit)) = asked.source.clone().zip(asked.commit.clone()) else {
         return Ok(None);
@@ -209,7 +213,8 @@ fn provenance(asked: &Add, program: Option<Digest>) -> Result<Option<Provenance>
     )))
 }
 
-/// `None`: the file is the program.
+/// Returns the path and digest of the database binary in an archive, or `None` if `file` is not an
+/// archive.
 fn program_in(file: &Path, called: &Path) -> Result<Option<(PathBuf, Digest)>, String> {
     let unread = |why: String| format!("{}: {why}", file.display());
     let opened = File::open(file).map_err(|error| unread(error.to_string()))?;

@@ -1,13 +1,14 @@
-//! The nodes in `status`: a line each, or of many the exceptions by name and the rest by their number.
+//! The node list in `status`. A small cluster gets one line per node. In a large cluster, nodes
+//! with the same state and version are counted, and only the exceptions are named.
 
 use std::collections::BTreeMap;
 
 use crate::api::summary::NodeState;
 use crate::base::duration::told;
 
-/// So many fit on a screen beside the verdict.
+/// Up to this many nodes are listed individually, which fits on one screen with the headline.
 const ALL_MAX: usize = 15;
-/// Of more, so many that are alike still have a line each.
+/// In a larger cluster, groups of up to this many nodes are still listed individually.
 const ALIKE_MAX: usize = 3;
 
 pub fn lines(nodes: &[NodeState]) -> Vec<String> {
@@ -27,7 +28,7 @@ pub fn lines(nodes: &[NodeState]) -> Vec<String> {
     rows.iter().map(line).collect()
 }
 
-/// What serves comes last, and else the rarest first.
+/// Groups nodes by state and version, smallest group first. Serving nodes come last.
 fn grouped(nodes: &[NodeState]) -> Vec<[String; 3]> {
     let mut groups: BTreeMap<(&str, String), Vec<&NodeState>> = BTreeMap::new();
     for node in nodes {
