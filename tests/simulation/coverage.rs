@@ -1,4 +1,5 @@
-//! What the seeds travelled: faults, edges, outcomes. A net that meets nothing proves nothing.
+//! Coverage counters for faults, status transitions (edges) and plan outcomes. Long runs must meet
+//! minimums, because a simulation that reaches no hard cases proves nothing.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,17 +10,20 @@ use aegis_updates::plans::{plan, progress};
 use crate::faults::Fault;
 use crate::met::WANTED;
 
-/// How often a kind of fault must have come, of as many seeds, and how many plans must have ended how.
+/// Each kind of fault must occur this many times per `FAULTS_MIN_SEEDS` seeds.
 const FAULTS_MIN: u64 = 200;
 const FAULTS_MIN_OF: u64 = 2_000;
-/// In how many seeds each situation must have come that a rule is about.
+/// Number of seeds in which each required situation must occur.
 const MET_MIN: u64 = 10;
-/// Of residency × transition. Some need a database that ends in the seconds for which a plan is pending; the machine's own
-/// tests take them all.
+/// How many edges of `standing::PRODUCT` (what a scope runs × its operation in progress) may stay
+/// uncovered. Some need a database to exit in the few seconds while a plan is pending. The state
+/// machine's unit tests cover them all.
 const STANDINGS_MISSED_MAX: usize = 6;
+/// Minimum shares of executed plans that end as `Completed` and as `RolledBack`.
 const COMPLETED_PERCENT_MIN: u64 = 40;
 const ROLLED_BACK_PERCENT_MIN: u64 = 20;
 
+/// Counters for one seed, or the sum over many seeds.
 #[derive(Debug, Default, Clone)]
 pub struct Coverage {
     pub seeds: u64,
@@ -38,22 +42,22 @@ pub struct Coverage {
     pub letters_late: u64,
     pub crashes_between_actions: u64,
     pub bad_downloads: u64,
-    /// Laps of a leader with several live plans.
+    /// Leader steps taken while several plans were active.
     pub plans_beside: u64,
     pub stubborn_stops: u64,
-    /// Plan status edges as (from, to), and node status edges.
+    /// Plan and node status transitions, as (from, to).
     pub plan_edges: BTreeMap<(String, String), u64>,
     pub node_edges: BTreeMap<(String, String), u64>,
-    /// Of what is under way in a scope, and of that together with what runs there.
+    /// Transitions of a scope's operation in progress, alone and combined with what the scope runs.
     pub scope_edges: BTreeMap<(String, String), u64>,
     pub commands: BTreeMap<String, u64>,
     pub refusals: BTreeMap<String, u64>,
     pub answers: BTreeMap<String, u64>,
     pub operator: BTreeMap<&'static str, u64>,
-    /// How plans ended, or where they wait.
+    /// Number of plans in each status at the end of the run.
     pub ends: BTreeMap<String, u64>,
     pub releases: u64,
-    /// In how many seeds.
+    /// Number of seeds that reached each situation.
     pub met: BTreeMap<&'static str, u64>,
 }
 
@@ -89,7 +93,7 @@ impl Coverage {
         merge(&mut self.ends, &other.ends);
     }
 
-    /// Every kind of fault with how often it struck.
+    /// Returns how often each kind of fault occurred.
     pub fn fault_counts(&self) -> BTreeMap<&'static str, u64> {
         let mut all = self.faults.clone();
         all.extend([
@@ -109,7 +113,7 @@ impl Coverage {
         all
     }
 
-    /// For the table of long runs.
+    /// Formats the summary line for the results table of `cargo xtask nets`.
     pub fn line(&self, violations: usize, seconds: u64) -> String {
         let joined = |counts: Vec<(String, u64)>| {
             let one = |(name, count): (String, u64)| format!("{}={count}", name.replace(' ', "-"));
@@ -152,7 +156,7 @@ impl Coverage {
         FAULTS_MIN * self.seeds / FAULTS_MIN_OF
     }
 
-    /// What a full run must have met, for the table of long runs.
+    /// Describes the coverage minimums, for the results table of `cargo xtask nets`.
     pub fn least(&self) -> String {
         format!(
             "at least: every kind of fault {} times, every edge once, every situation in {MET_MIN} seeds, {COMPLETED_PERCENT_MIN} % Completed, {ROLLED_BACK_PERCENT_MIN} % RolledBack",
@@ -160,7 +164,7 @@ impl Coverage {
         )
     }
 
-    /// What a full run must have met and did not.
+    /// Lists the coverage minimums that the run missed.
     pub fn lacking(&self) -> Vec<String> {
         let mut lacking = Vec::new();
         let least = self.faults_min();
@@ -196,7 +200,7 @@ impl Coverage {
         lacking
     }
 
-    /// Percent of the plans that were executed, by where they ended or wait.
+    /// Returns the percentage of executed plans whose last status is one of `names`.
     pub fn share(&self, names: &[&str]) -> u64 {
         let never_ran = self.ends.get("Pending").copied().unwrap_or(0);
         let all: u64 = self.ends.values().sum::<u64>() - never_ran;
@@ -205,12 +209,13 @@ impl Coverage {
     }
 }
 
-/// Travelled only when more reports wait than a host keeps, where `scenarios::overtaken` goes; and when a release is rolled
-/// with nobody's word, which the machine's own tests do.
+/// Edges that random seeds do not reach. The first needs more pending reports than a host retains,
+/// and has its own scenario. The second needs a release that is rolled without an operator's
+/// command, which the state machine's unit tests cover.
 const BEYOND_SEEDS: [(&str, &str); 2] = [("Pending", "Updated"), ("Idle", "CuttingOver")];
 
-/// Edges of a status machine that no seed travelled. Two events between the same two statuses count as one,
-/// since a fact names the statuses only.
+/// Lists the edges of a transition table that no seed covered. Different events between the same
+/// two statuses count as one, because a journal fact records only the statuses.
 fn untravelled(
     machine: &str,
     edges: &[(&str, &str, &str)],

@@ -1,4 +1,5 @@
-//! What goes wrong, when, and how it ends. Every kind is counted; all of it stops when the phase of faults ends.
+//! Fault injection: the kinds of fault, when they occur and how they end. Each one is counted for
+//! coverage. Random faults occur only in the fault phase, which lasts until `faults_end_ms`.
 
 use std::collections::BTreeSet;
 
@@ -78,7 +79,7 @@ impl Fault {
         }
     }
 
-    /// How often it is drawn, against the others.
+    /// The relative probability of drawing this fault.
     const fn weight(self) -> u64 {
         match self {
             Self::DaemonCrash | Self::DaemonFreeze | Self::LeaderReplaced | Self::LeaderFreeze => {
@@ -96,7 +97,7 @@ impl Fault {
 const HOUR_MS: i64 = 3_600_000;
 
 impl World {
-    /// Strikes once, and says when the next one comes.
+    /// Injects one random fault and schedules the next.
     pub fn fault(&mut self) {
         if !self.faulty() {
             return;
@@ -121,6 +122,7 @@ impl World {
         }
     }
 
+    /// Injects a fault with a random victim and duration.
     pub fn strike(&mut self, fault: Fault) {
         let Some(&victim) = self.random.pick(&self.present()) else {
             return;
@@ -157,7 +159,7 @@ impl World {
             Fault::Partition => self.split(now + long),
             Fault::OneWayCut => self.cut_one_way(victim, now + long),
             Fault::MemberLags => {
-                // Long enough, at times, to be called late for what it never saw.
+                // Some lags are long enough for the node to miss a deadline for work it never saw.
                 let lag = if self.random.percent(40) {
                     short * 25
                 } else {
@@ -197,6 +199,7 @@ impl World {
         member.set_clock(now, offset_ms);
     }
 
+    /// Kills a daemon. Its running effect may survive as an orphan that holds the executor's lock.
     pub fn crash_daemon(&mut self, id: MemberId, until_ms: u64) {
         if !self.member(id).has_power() || matches!(self.member(id).daemon, Daemon::Down { .. }) {
             return;
@@ -215,7 +218,8 @@ impl World {
 
     pub fn freeze_daemon(&mut self, id: MemberId, until_ms: u64) {
         if self.member(id).is_awake() {
-            // What it puts off comes when it wakes, and all faults end at once.
+            // Deferred events are rescheduled for the thaw, so it must not be later than the end of
+            // the fault phase, when all faults end together.
             let until_ms = match self.faulty() {
                 true => until_ms.min(self.setting.faults_end_ms),
                 false => until_ms,
@@ -225,7 +229,8 @@ impl World {
         }
     }
 
-    /// The second between the swap and the copy of the data is too short to be left to chance alone.
+    /// Sometimes schedules a power cut between the binary swap and the data copy. That window is
+    /// too short for random faults to hit it often.
     pub fn strike_before_start(&mut self, id: MemberId, installed: Digest) {
         let mut asked = self.setting.asked.iter();
         let copies = asked.any(|asked| asked.sha256 == installed && asked.back_up_data);
@@ -236,7 +241,7 @@ impl World {
         }
     }
 
-    /// Longer than any grace for health.
+    /// Makes a database unhealthy for longer than any health grace period.
     pub fn fall_ill(&mut self, id: MemberId) {
         if self.faulty() {
             self.sicken(id, self.now + 8_000);
@@ -265,7 +270,8 @@ impl World {
         }
     }
 
-    /// At most one host of three or more, so that a quorum stays.
+    /// Powers a host off for a long time or permanently. To preserve a quorum, at most one host is
+    /// lost permanently, and only with three or more voters.
     fn host_gone(&mut self, victim: MemberId) {
         let gone = self
             .members
@@ -325,7 +331,7 @@ impl World {
         }
     }
 
-    /// The end of the phase of faults: everything that can come back does.
+    /// Ends the fault phase and restores everything except permanently lost hosts.
     pub fn faults_end(&mut self) {
         let now = self.now;
         self.trace.say(now, format_args!("faults end"));
@@ -355,7 +361,7 @@ impl World {
             && (until_ms <= now || !self.faulty())
         {
             self.member_mut(id).daemon = Daemon::Up;
-            // The first thing a woken daemon does is whatever it was about to do.
+            // A thawed daemon resumes its loops immediately.
             self.lap_leader(id);
             self.lap_agent(id);
         }
@@ -371,7 +377,7 @@ impl World {
         member.boot += 1;
         member.booted_ms = now;
         member.crash_restarts = 0;
-        // The supervisor starts what the ledger allows, without asking anybody.
+        // The supervisor starts any binary that the host's ledger allows, without a permit.
         let allowed = member
             .host
             .installed

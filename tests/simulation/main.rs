@@ -1,5 +1,12 @@
-//! The simulation: the real `apply`, `decide`, `permit::may` and `advance` in a world of model members, hosts,
-//! clocks and faults, all from one seed. `SEEDS` and `FROM` choose the seeds; a failing one prints its command.
+//! Deterministic simulation of a cluster. The real `apply`, `decide`, `permit::may` and `advance`
+//! run against model members, hosts, clocks and faults (`world`), while `oracle` checks the
+//! invariants.
+//!
+//! A seed determines the whole run, so every failure is reproducible. `SEEDS` sets the number of
+//! seeds and `FROM` the first one. A failing seed prints the command that repeats it.
+//!
+//! `scenarios` holds scripted runs in the same world. `explorer` searches a smaller model
+//! exhaustively.
 
 mod coverage;
 mod explorer;
@@ -22,20 +29,21 @@ use random::Random;
 use setting::Setting;
 use world::World;
 
-/// One run of the tests. No violation in 1,000 runs bounds the rate at about 3 / 1,000 = 0.3 % a seed.
-/// CI takes fewer (`SEEDS_USUAL` in `.ci/run`).
+/// Default number of seeds. No violation in 1,000 runs bounds the failure rate at about 3 / 1,000 =
+/// 0.3% per seed. CI runs fewer (`SEEDS_USUAL` in `.ci/run`).
 const SEEDS_DEFAULT: u64 = 1_000;
-/// From here on the coverage minima are asserted too: the rarest edge comes once in some 600 seeds.
+/// Runs with at least this many seeds must also meet the coverage minimums. The rarest status
+/// transition occurs about once in 600 seeds.
 const SEEDS_THAT_COVER: u64 = 4_000;
 
-/// What one seed gave: its trace's hash, and what it met.
+/// The result of one seed: its trace hash, its coverage and its failure report, if any.
 struct Run {
     hash: String,
     coverage: Coverage,
     failure: Option<String>,
 }
 
-/// A seed's world as it is when everything rests after its faults.
+/// Simulates a seed and returns the world after it has settled or violated an invariant.
 fn played(seed: u64, keep_trace: bool) -> World {
     let mut random = Random::new(seed);
     let mut setting = Setting::draw(&mut random.split());
@@ -111,14 +119,15 @@ fn seeds() {
     }
 }
 
-/// All seeds, spread over the cores; what they met is added up in no order that matters.
+/// Runs the seeds on all cores. Returns the total coverage, which does not depend on thread order,
+/// and the failed seeds.
 fn run_all(from: u64, count: u64) -> (Coverage, Vec<u64>) {
     let workers = std::thread::available_parallelism().map_or(1, std::num::NonZero::get) as u64;
     let work = |worker: u64| {
         let mut coverage = Coverage::default();
         let mut failed = Vec::new();
         for seed in (from + worker..from + count).step_by(workers as usize) {
-            // A panic in the product is a failure of its seed, not the end of all seeds.
+            // A panic in the product fails only this seed. The other seeds still run.
             match std::panic::catch_unwind(|| run(seed, false)) {
                 Ok(run) => {
                     coverage.add(&run.coverage);
@@ -145,7 +154,8 @@ fn run_all(from: u64, count: u64) -> (Coverage, Vec<u64>) {
     (coverage, failed)
 }
 
-/// The same seed with its trace kept, and its last lines.
+/// Reruns a failed seed with tracing on. Returns the end of its trace and the command that
+/// reproduces it.
 fn run_again(seed: u64) -> String {
     let again = format!("again: cargo xtask simulate --seeds 1 --from {seed}");
     match std::panic::catch_unwind(|| run(seed, true).failure) {

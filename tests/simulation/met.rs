@@ -1,4 +1,5 @@
-//! Counts what a seed meets, and names what a full run must have met: a rule that is never asked proves nothing.
+//! Counts the situations that a seed reaches, and lists those that a long run must reach. An
+//! invariant check proves nothing unless the situation that it covers occurs.
 
 use aegis_updates::journal::fact::Fact;
 use aegis_updates::journal::record::Record;
@@ -9,7 +10,8 @@ use aegis_updates::plans::progress;
 
 use crate::coverage::Coverage;
 
-/// Commands that were accepted, refusals, gates at which a plan waited, and what happened on hosts.
+/// Situations that a long run must reach: accepted commands, rejection codes, safety checks (gates)
+/// that blocked a plan, and events on hosts.
 pub const WANTED: &[&str] = &[
     "HoldRolls",
     "ReleaseHold",
@@ -50,11 +52,13 @@ pub const WANTED: &[&str] = &[
 ];
 
 impl Coverage {
-    /// Once a seed.
+    /// Records that this seed reached a situation. Each situation counts once per seed.
     pub fn meets(&mut self, what: &'static str) {
         self.met.insert(what, 1);
     }
 
+    /// Records the safety checks that block a plan. The slot check counts only while several plans
+    /// are active.
     pub fn waits_at<'a>(&mut self, codes: impl Iterator<Item = &'a str>, beside_another: bool) {
         for code in codes {
             match code {
@@ -66,6 +70,7 @@ impl Coverage {
         }
     }
 
+    /// Counts an applied command, its result and the status transitions in its journal facts.
     pub fn count(&mut self, command: &Command, result: &Result<Reply, Refusal>, facts: &[Record]) {
         *self.commands.entry(command.name().to_owned()).or_default() += 1;
         if let Err(refusal) = result {
@@ -116,7 +121,8 @@ impl Coverage {
     }
 }
 
-/// A node between its grant and the end of its soak has one status in the machine's table.
+/// Maps a node status to its name in the transition table, where every step from the grant to the
+/// end of the soak is `Updating`.
 fn kind(name: &str) -> &str {
     let in_hand = name == "Granted" || progress::Step::TAKEN.iter().any(|step| step.name() == name);
     if in_hand { "Updating" } else { name }

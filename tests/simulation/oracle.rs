@@ -1,5 +1,6 @@
-//! The observer: applies every committed entry to a state of its own the instant it is committed, and asks the
-//! invariants after each. Sees what no member can; changes nothing.
+//! The test oracle. It applies each entry to its own copy of the cluster state at the moment of
+//! commit, and then checks the invariants. It sees more than any member can, and changes no
+//! member's state.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,13 +34,13 @@ pub struct Violation {
     pub detail: String,
 }
 
-/// One applied entry, as the invariants judge it.
+/// One applied entry with its context, as input to the invariant checks.
 pub struct Step<'a> {
     pub now_ms: u64,
     pub appended_ms: u64,
     pub actor: &'a Principal,
     pub command: &'a Command,
-    /// The state before, for what is judged by it.
+    /// The state before the entry, if a check needs it. See `needs_previous_state`.
     pub before: Option<&'a State>,
     pub after: &'a State,
     pub result: &'a Result<Reply, Refusal>,
@@ -48,7 +49,7 @@ pub struct Step<'a> {
 }
 
 impl Step<'_> {
-    /// Of a person, the id of their token.
+    /// Returns the actor's token ID, or its display name if it is not a token.
     pub fn by(&self) -> String {
         match self.actor {
             Principal::Token { id, .. } => id.clone(),
@@ -56,7 +57,8 @@ impl Step<'_> {
         }
     }
 
-    /// An accepted grant that does not lead back, and its plan as it was before.
+    /// If the entry is an accepted grant (the decision to disrupt a node) for a forward update,
+    /// returns it with the plan's previous state.
     pub fn forward_grant(&self) -> Option<(&Grant, &Plan)> {
         let (Command::Grant(grant), Ok(_)) = (self.command, self.result) else {
             return None;
@@ -66,29 +68,32 @@ impl Step<'_> {
     }
 }
 
-/// When, in real time, things of the log last moved.
+/// When events in the log happened in true simulation time, for checking the replicated clocks.
 #[derive(Debug, Default)]
 pub struct Times {
-    /// When a plan's `progressed_run_ms` last changed, and to what.
+    /// When each plan's `progressed_run_ms` last changed, and its new value.
     pub progressed: BTreeMap<PlanId, (u64, u64)>,
-    /// When a node's `since_run_ms` last changed, and to what.
+    /// When each node's `since_run_ms` last changed, and its new value.
     pub since: BTreeMap<(PlanId, NodeName), (u64, u64)>,
-    /// What a node had said that it goes back to when its drain permit of a plan was accepted.
+    /// The rollback target that a node had reported when a plan accepted its drain permit.
     pub went_from: BTreeMap<(PlanId, NodeName), Digest>,
-    /// When the newest entry that somebody proposed was appended.
+    /// When the newest proposed entry was appended.
     pub appended_ms: u64,
-    /// The longest that a tick took lately, from append until its leader knew it committed, and when that was.
+    /// The longest recent tick, from its append until its leader saw it committed: (duration, end
+    /// time).
     pub tick: (u64, u64),
-    /// The longest time that voters had no quorum, of those that ended lately.
+    /// The longest recently ended period without a quorum.
     pub gap_ms: u64,
-    /// When the newest entry was committed, and the longest time without one lately, while a plan was live.
+    /// When the newest entry was committed.
     pub committed_ms: u64,
+    /// The longest recent period without a commit while a plan was active: (duration, end time).
     pub silence: (u64, u64),
-    /// The furthest that the wall clocks of a majority had come when a leader appended.
+    /// The latest wall time that a majority of voters' clocks had reached at any append.
     pub wall_bound_ms: u64,
 }
 
-/// A loss is judged by the next entries, a few ticks later at most.
+/// How long a delay counts as recent. The state machine reacts to a quorum loss in the next
+/// entries, at most a few ticks later.
 const LATELY_MS: u64 = 10_000;
 
 impl Times {
@@ -114,6 +119,7 @@ impl Times {
     }
 }
 
+/// The reference cluster state, and the history that the invariant checks need.
 pub struct Oracle {
     pub state: State,
     pub times: Times,
@@ -124,8 +130,9 @@ pub struct Oracle {
     written_off: Option<MemberId>,
     plan_ended: Option<PlanId>,
     pub journal: Vec<Record>,
-    /// Nodes that an earlier plan left out of service, when the newest began.
+    /// Nodes that an earlier plan had left out of service when the newest plan started.
     pub left_out: BTreeSet<NodeName>,
+    /// What operators requested, tracked from accepted commands independently of the state.
     pub orders: Orders,
     looks: [Option<(BTreeSet<NodeName>, Look)>; 2],
 }
@@ -156,13 +163,14 @@ impl Oracle {
         self.violation.is_some()
     }
 
-    /// The first violation counts; what follows from it is noise.
+    /// Records a violation. Only the first is retained, because later ones usually follow from it.
     pub fn broken(&mut self, invariant: &'static str, detail: String) {
         self.violation
             .get_or_insert(Violation { invariant, detail });
     }
 
-    /// Applies one entry; a refusal that its sender should hear comes back.
+    /// Applies one entry and checks the invariants. If a host's report or permit request was
+    /// rejected, returns the input that notifies the host.
     pub fn sees(
         &mut self,
         now_ms: u64,
@@ -229,7 +237,8 @@ impl Oracle {
         refused(submission_actor(&submission.actor), command, &result)
     }
 
-    /// Of the whole cluster as a scope, and of its first half.
+    /// Checks and counts the status transitions of two scopes: the whole cluster and its first
+    /// half.
     fn note_standings(&mut self, coverage: &mut Coverage) {
         let names = self.state.nodes.keys();
         let (all, half) = (names.clone(), names.take(self.state.nodes.len() / 2));
@@ -237,7 +246,7 @@ impl Oracle {
         for (at, nodes) in scopes.into_iter().enumerate() {
             let now = Look::at(&self.state, &nodes);
             let before = self.looks[at].replace((nodes.clone(), now));
-            // With other nodes it is another scope.
+            // If the set of nodes changed, this is a different scope and not a transition.
             let Some((_, before)) = before.filter(|(of, was)| *of == nodes && *was != now) else {
                 continue;
             };
@@ -298,7 +307,7 @@ impl Oracle {
         std::mem::take(&mut self.plan_ended)
     }
 
-    /// I14: a member's digest at an index, against every other's.
+    /// Checks I14: all members have the same state digest at the same index.
     pub fn compare(&mut self, member: MemberId, index: usize, digest: Result<Digest, String>) {
         match digest {
             Err(error) => self.broken("I14", format!("member {member} at {index}: {error}")),
@@ -311,19 +320,21 @@ impl Oracle {
         }
     }
 
+    /// Checks I2: plans never had more than `allowed` serving nodes down at once.
     pub fn down_by_plan(&mut self, truth: &Truth, allowed: usize) {
         if let Err(detail) = i02::judge(&truth.down_most, allowed) {
             self.broken("I2", detail);
         }
     }
 
-    /// I22: a permit was appended by a leader whose quorum last answered this long ago.
+    /// Checks I22 for a permit, given how long ago a quorum last acknowledged the leader.
     pub fn permit_appended(&mut self, quorum_age_ms: u64) {
         if let Err(detail) = invariants::i22::quorum_behind(quorum_age_ms) {
             self.broken("I22", detail);
         }
     }
 
+    /// Collects the violations that the ground truth has recorded.
     pub fn take_wrongs(&mut self, truth: &mut Truth) {
         for (invariant, detail) in truth.wrong.drain(..) {
             self.broken(invariant, detail);
@@ -331,8 +342,11 @@ impl Oracle {
     }
 }
 
-/// What the machine says of itself: its own check, and edges that it thinks impossible. So many nodes were out of service
-/// before the plan, which may be there to mend them.
+/// Reports internal errors, such as an impossible transition, and failures of the state machine's
+/// own consistency check.
+///
+/// `left_out` nodes were out of service before the plan started. They may exceed its budget,
+/// because the plan may be meant to repair them.
 fn of_the_machine(
     state: &State,
     result: &Result<Reply, Refusal>,
@@ -349,6 +363,7 @@ fn of_the_machine(
     Some(("check", first.to_string()))
 }
 
+/// Updates the timings and rollback targets in `times` after an entry.
 fn note(times: &mut Times, state: &State, now_ms: u64) {
     for plan in state.plans.values().filter(|plan| !plan.status.is_final()) {
         let progressed = times
@@ -382,6 +397,7 @@ fn submission_actor(actor: &Principal) -> Option<MemberId> {
     }
 }
 
+/// Converts a rejection into the input that the proposing host receives, if any.
 fn refused(
     actor: Option<MemberId>,
     command: &Command,
@@ -389,8 +405,8 @@ fn refused(
 ) -> Option<(MemberId, Input)> {
     let refusal = result.as_ref().err()?;
     let input = match command {
-        // As the member's own link: a report before the term's first word is sent again.
-        // Somebody else's word, of which this member's host knows nothing.
+        // A foreign report came from another sender, so this host knows nothing of it. A report
+        // that arrives before the term is open is resent, as in the real member.
         _ if matches!(refusal, Refusal::ForeignReport { .. }) => return None,
         Command::Observe(_) if *refusal == Refusal::TermNotOpen => return None,
         Command::Observe(observation) => Input::ReportRefused {
@@ -452,7 +468,8 @@ fn say(
     }
 }
 
-/// Of what members say. What people say always is.
+/// Returns whether checking this member command needs the previous state. Commands from other
+/// actors always do.
 const fn is_judged_by_before(command: &Command) -> bool {
     matches!(
         command,

@@ -1,4 +1,5 @@
-//! The one source of chance: SplitMix64, seeded. Nothing else in the simulation may be random.
+//! A seeded SplitMix64 generator. It must be the simulation's only source of randomness, or seeds
+//! would not be reproducible.
 
 /// Steele, Lea and Flood, "Fast splittable pseudorandom number generators" (2014).
 #[derive(Debug, Clone)]
@@ -17,11 +18,13 @@ impl Random {
         mixed ^ (mixed >> 31)
     }
 
-    /// In `low..=high`. The bias of the remainder is below 2^-40 for the small ranges used here.
+    /// Returns a value in `low..=high`. The modulo bias is below 2^-40 for the small ranges used
+    /// here.
     pub const fn between(&mut self, low: u64, high: u64) -> u64 {
         low + self.next() % (high - low + 1)
     }
 
+    /// Returns true with the given probability in percent.
     pub const fn percent(&mut self, chance: u64) -> bool {
         self.next() % 100 < chance
     }
@@ -31,7 +34,7 @@ impl Random {
         (count > 0).then(|| &from[(self.next() % count) as usize])
     }
 
-    /// A stream of its own, so that drawing more in one place moves nothing elsewhere.
+    /// Creates an independent stream, so that extra draws from one stream do not affect the other.
     pub const fn split(&mut self) -> Self {
         Self(self.next())
     }

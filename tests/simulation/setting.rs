@@ -1,5 +1,6 @@
-//! What a seed decides before anything runs: sizes, budgets, strategy, releases. Short deadlines, so that a
-//! plan takes a minute of virtual time.
+//! The configuration that a seed generates before the run: cluster size, disruption budget,
+//! strategy, releases and fault rate. Deadlines are short, so that a plan takes about a minute of
+//! virtual time.
 
 use std::collections::BTreeMap;
 
@@ -15,32 +16,36 @@ use crate::invariants::programs::Verdict;
 use crate::random::Random;
 use crate::world::host::{Behaviour, Release, Shelf};
 
+/// The parameters of one simulated run.
 #[derive(Debug, Clone)]
 pub struct Setting {
     pub hosts: usize,
     pub voters: usize,
     pub strategy: Strategy,
+    /// The cluster's `quorum_loss_grace_ms` setting.
     pub grace_ms: u64,
     pub election_ms: u64,
+    /// The binary that every host runs at the start.
     pub old: Digest,
-    /// What the first plan asks for, then the second.
+    /// The releases of the first and the second plan.
     pub asked: Vec<Asked>,
     pub shelf: Shelf,
     pub zones: bool,
-    /// Percent of the usual rate of faults.
+    /// Fault frequency, as a percentage of the normal rate.
     pub fault_rate: u64,
     pub faults_end_ms: u64,
+    /// The operator also issues optional commands, such as pause, cancel and rollback.
     pub operator_acts: bool,
-    /// Databases serve their clients before the others see them again.
+    /// Databases can serve clients before their peers have seen them rejoin.
     pub serves_alone: bool,
-    /// The cluster is at version 2, where plans check data.
+    /// The cluster is at version 2, which enables data checks in plans.
     pub checks_data: bool,
     pub colleagues: Vec<Colleague>,
-    /// On the host of this number the checks say so, until then.
+    /// A lasting failure of one host's post-soak checks: host index, verdict and end time.
     pub objection: Option<(usize, Verdict, u64)>,
 }
 
-/// Who is at work beside the operator.
+/// An optional actor that issues commands alongside the operator.
 #[derive(Debug, Clone, Copy)]
 pub enum Colleague {
     Holds,
@@ -105,7 +110,7 @@ impl Setting {
         setting
     }
 
-    /// Each in a few seeds only: most of these keep plans from going on.
+    /// Draws the optional features. Each appears in few seeds, because most of them block plans.
     fn draw_the_rest(&mut self, random: &mut Random) {
         let colleagues = [
             (Colleague::Holds, 10),
@@ -122,7 +127,7 @@ impl Setting {
         self.colleagues = there.map(|(colleague, _)| colleague).collect();
         let strategy = &mut self.strategy;
         if random.percent(8) {
-            // A seed begins at 20:26:40.
+            // The virtual wall clock starts at 20:26:40.
             let begins = random.between(26, 27);
             let window = format!("daily 20:{begins}-20:{}", random.between(begins + 1, 28));
             strategy.window = window.parse().ok();
@@ -139,7 +144,7 @@ impl Setting {
     }
 }
 
-/// A world without chance in its releases and budgets: for scenarios.
+/// Returns a fixed configuration for scenarios, with two good releases and no random faults.
 pub fn plain(hosts: usize) -> Setting {
     let mut shelf = Shelf::new();
     let old = shelve(&mut shelf, "1.0.0", Behaviour::Good, BTreeMap::new());
@@ -179,6 +184,7 @@ pub fn plain(hosts: usize) -> Setting {
     }
 }
 
+/// Adds a release to the catalog and returns its digest.
 pub fn shelve(
     shelf: &mut Shelf,
     version: &str,
@@ -212,6 +218,7 @@ fn wanted(version: &str, sha256: Digest) -> Option<Asked> {
     })
 }
 
+/// Adds a release that is good (70%), bad on every host (10%) or bad on one host (20%).
 fn release(random: &mut Random, shelf: &mut Shelf, version: &str, hosts: usize) -> Asked {
     let bad = *random
         .pick(&[

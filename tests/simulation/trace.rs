@@ -1,10 +1,11 @@
-//! One line per event, kept only when somebody will read it; its hash is kept always.
+//! The event trace of a run, with one line per event. Every line is hashed, to check determinism.
+//! The lines themselves are stored only on request.
 
 use std::fmt::Write as _;
 
 use sha2::{Digest as _, Sha256};
 
-/// How many lines a failing seed prints from its end; `TRACE` asks for more.
+/// Number of final lines that a failing seed prints. `TRACE` overrides it.
 const TAIL: u64 = 400;
 
 pub struct Trace {

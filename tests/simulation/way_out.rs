@@ -1,5 +1,8 @@
-//! Always a way out: whatever a seed left behind, somebody who types what the program prints reaches one version on
-//! every node, healthy. The person sees nothing else, and switches no host on that is lost for good.
+//! Tests that an operator can always recover by following the product's suggestions.
+//!
+//! From the final state of each seed, a model operator runs the commands that `explain` prints
+//! until every node is healthy and runs the same version. The operator has no other guidance, and
+//! never powers on a permanently lost host.
 
 use aegis_updates::cli::Cli;
 use aegis_updates::decision::attention::explain;
@@ -17,18 +20,21 @@ use crate::invariants::i11;
 use crate::world::World;
 use crate::{number, played};
 
-/// More words than any state needs.
+/// More commands than any recovery should need.
 const TYPED_MAX: usize = 8;
-/// Here the way back was refused: its plan let two nodes be down, and the cluster had become smaller since. In the
-/// next one a release was offered again that had failed on a node, since a person had said that it should go back; in
-/// the last, taking a way back back brought a release again without a copy of the data that it changes.
+/// Seeds that always run. In the first, a rollback must be accepted although its plan allowed two
+/// nodes to be down and the cluster has shrunk since. In the next, a release that failed on a node
+/// must not be suggested again after an operator requested the rollback. In the last, undoing a
+/// rollback must not reinstall a release without a copy of the data that it changes.
 const MET: [u64; 5] = [30_816, 40_097, 40_171, 6_000_065, 7_200_058];
-/// How long somebody looks who knows that all is not well: what crashed twice counts again after a minute.
+/// How long to wait for a known problem to be reported or to clear. A database that crashed twice
+/// counts as healthy again after a minute.
 const PATIENCE_MS: u64 = 70_000;
 
-/// Types until nothing needs a person; what it took, or why it is no way out.
+/// Runs suggested commands until nothing needs an operator. Returns the number of commands, or why
+/// recovery failed.
 fn walk(world: &mut World) -> Result<usize, String> {
-    // One person is all that is left.
+    // The operator works alone, so plans must not need approvals.
     world.need_approvals(0);
     let mut typed = Vec::new();
     let mut patience = world.now + PATIENCE_MS;
@@ -39,7 +45,7 @@ fn walk(world: &mut World) -> Result<usize, String> {
             .filter(|wait| wait.kind == WaitKind::NeedsPerson);
         let pressing: Vec<&Wait> = pressing.collect();
         if pressing.is_empty() {
-            // A database that is well and ill in turns is said to be ill when it is.
+            // A flapping database is only reported during its unhealthy phases.
             if amiss(world).is_some() && world.now < patience {
                 world.run_until(500, |_| false);
                 continue;
@@ -49,7 +55,7 @@ fn walk(world: &mut World) -> Result<usize, String> {
                 None => Ok(typed.len() / 2),
             };
         }
-        // Nobody types again what was just refused.
+        // Prefer an untried command, so that one that was just rejected is not repeated.
         let commands = pressing.iter().filter_map(|wait| {
             let command = chosen(world, wait)?;
             Some(format!("{command} [{}]", wait.detail))
@@ -75,7 +81,7 @@ fn walk(world: &mut World) -> Result<usize, String> {
     }
 }
 
-/// What `explain` prints at the leader.
+/// Waits for a leader and returns what `explain` reports on it.
 fn printed(world: &mut World) -> Result<Vec<Wait>, String> {
     let leads = |world: &World| {
         let leader = world.log.leader.filter(|leader| world.is_awake(*leader));
@@ -88,7 +94,8 @@ fn printed(world: &mut World) -> Result<Vec<Wait>, String> {
     Ok(explain(&world.member(leader).state, &world.view(leader)))
 }
 
-/// The first command that can be typed here. That a host is lost for good the person knows.
+/// Returns the first suggested command that applies and need not run on a particular host. The
+/// operator knows which hosts are permanently lost.
 fn chosen(world: &World, wait: &Wait) -> Option<String> {
     let is_lost = |node: &str| {
         let mut members = world.members.iter();
@@ -104,7 +111,8 @@ fn chosen(world: &World, wait: &Wait) -> Option<String> {
     help.find(holds).map(|help| help.command.clone())
 }
 
-/// One node after the other on different versions, ill, or out of service.
+/// Describes the first remaining problem: a node that does not serve, a node that holds a slot (a
+/// unit of the disruption budget), or mixed versions.
 fn amiss(world: &World) -> Option<String> {
     let state = &world.oracle.state;
     let mut versions = std::collections::BTreeSet::new();
@@ -122,7 +130,7 @@ fn amiss(world: &World) -> Option<String> {
     (versions.len() > 1).then(|| "two versions run".to_owned())
 }
 
-/// As a person does: the command line reads it first.
+/// Checks that the real CLI parses the command line, then submits the equivalent command.
 fn types(world: &mut World, command: &str) -> Result<(), String> {
     let words: Vec<&str> = command.split(' ').collect();
     Cli::try_parse_from(&words).map_err(|error| format!("`{command}`: {error}"))?;
@@ -167,7 +175,7 @@ fn types(world: &mut World, command: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// With what an earlier plan for this version said of it.
+/// Creates and executes a plan for `version`, with the release details of an earlier plan.
 fn roll(world: &mut World, version: &str, flags: &[&str]) -> Result<(), String> {
     let mut plans = world.oracle.state.plans.values().rev();
     let found = plans.find_map(|plan| {
@@ -216,7 +224,7 @@ fn what_is_printed_leads_to_one_healthy_version_from_every_ending() {
     let mut steps = std::collections::BTreeMap::<usize, u64>::new();
     for seed in (from..from + count).chain(MET) {
         let mut world = played(seed, false);
-        // Past a point of no return the way out is a mended release, which nobody makes here.
+        // Past the point of no return, recovery needs a fixed release, which this test lacks.
         let is_past_no_return = |world: &World| {
             world
                 .oracle
@@ -244,7 +252,7 @@ fn what_is_printed_leads_to_one_healthy_version_from_every_ending() {
         .take(number("FAILURES", 3) as usize)
         .map(|(seed, why)| {
             let mut world = played(*seed, true);
-            // The same again, with its last lines.
+            // Repeat the recovery with tracing on, for the failure report.
             let _ = walk(&mut world);
             format!("{}\nseed {seed}: {why}", world.trace.tail().join("\n"))
         })

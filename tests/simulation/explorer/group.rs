@@ -1,5 +1,5 @@
-//! The group of the explorer's world: commits an entry at once, and judges it. Delay is in the letters, in the
-//! decisions under way and in members that lag.
+//! The explorer's Raft log and leader. An entry is committed and checked as soon as it is appended.
+//! Delay is modelled by messages in flight, pending decisions and lagging members.
 
 use std::fmt::Write as _;
 use std::rc::Rc;
@@ -34,6 +34,8 @@ impl Small {
         }
     }
 
+    /// Makes `state` the newest committed state, and applies it on every member that is not
+    /// lagging.
     pub fn push(&mut self, state: State) {
         let meaning = meaning(&state);
         let index = self.newest.index + 1;
@@ -47,7 +49,7 @@ impl Small {
         }
     }
 
-    /// Commits an entry. True unless it was refused for good.
+    /// Commits an entry and checks the invariants. Returns false if it was permanently rejected.
     pub fn append(&mut self, actor: Principal, command: Command) -> bool {
         let mut state = self.newest.state.clone();
         let submission = Submission {
@@ -146,7 +148,8 @@ impl Small {
         decide(&self.seats[self.leader].applied.state, &self.view())
     }
 
-    /// All evidence is fresh at the instant of deciding: what hangs after that makes it old.
+    /// Builds the leader's view from fresh health samples. Evidence becomes stale only if the
+    /// decision is delayed afterwards.
     fn view(&self) -> ClusterView {
         let head = &self.seats[self.leader].applied.state.head;
         let host = |seat: usize| {
@@ -187,7 +190,7 @@ impl Small {
         }
     }
 
-    /// What must hold in every state.
+    /// Checks the invariants that must hold in every state.
     pub fn judge(&self) -> Result<(), String> {
         if let Some(wrong) = &self.wrong {
             return Err(wrong.clone());
@@ -201,13 +204,14 @@ impl Small {
         Ok(())
     }
 
-    /// How the plan stands, in its own word.
+    /// Returns the name of the plan's status.
     pub fn end(&self) -> String {
         let plan = self.newest.state.plans.get(&PLAN);
         plan.map_or_else(String::new, |plan| plan.status.name().to_owned())
     }
 
-    /// Everything that can make a difference later, and nothing that only remembers how it came about.
+    /// Hashes everything that can affect later behaviour. History is left out, so that equivalent
+    /// states reached by different paths are merged.
     pub fn fingerprint(&mut self) -> Digest {
         let mut text = self.newest.meaning.clone();
         for seat in &mut self.seats {

@@ -1,5 +1,7 @@
-//! A host of the explorer's world: the driver of its machine, and what acts do. What nobody else can see is done
-//! at once; what takes the database from its clients, or brings it back, is a move of its own.
+//! Drives the explorer's agent state machines and models their effects (operations on a host).
+//!
+//! To limit the state space, effects that are invisible from outside the host run immediately. An
+//! effect that takes the database out of service or brings it back is a separate move.
 
 use std::collections::BTreeMap;
 
@@ -12,11 +14,12 @@ use aegis_updates::fleet::observation::{Database, Report};
 
 use super::small::{HOSTS, Letter, PLAN, Small, name, new};
 
-/// More rounds than any sequence of reports and unseen acts needs.
+/// More rounds than any sequence of reports and invisible effects needs.
 const ROUNDS_MAX: u32 = 64;
 
 impl Small {
-    /// Drivers make their rounds until nothing comes of it, as they do many times a second; but the frozen one.
+    /// Steps every agent except the frozen one until it makes no more progress. Real drivers do
+    /// this many times a second.
     pub fn rounds(&mut self, frozen: Option<usize>) {
         for seat in (0..HOSTS).filter(|seat| Some(*seat) != frozen) {
             for _ in 0..ROUNDS_MAX {
@@ -27,7 +30,8 @@ impl Small {
         }
     }
 
-    /// What the driver says again and again, once. True when something came of it.
+    /// Sends an agent its periodic inputs once. Returns true if its ledger (durable progress
+    /// record) changed.
     fn round(&mut self, seat: usize) -> bool {
         let ledger = self.seats[seat].machine.ledger.clone();
         let at_ms = self.now_ms;
@@ -61,7 +65,7 @@ impl Small {
         self.tell(seat, Input::Applied(applied));
     }
 
-    /// A daemon starts with its ledger, and nothing else.
+    /// Restarts a daemon, which retains only its ledger.
     pub fn wake(&mut self, seat: usize) {
         let ledger = self.seats[seat].machine.ledger.clone();
         self.seats[seat].machine = Machine::new(ledger);
@@ -85,14 +89,14 @@ impl Small {
         }
     }
 
-    /// A letter said again while it is under way is the same letter.
+    /// Queues a message for the leader, unless an identical one is already in flight.
     fn post(&mut self, seat: usize, letter: Letter) {
         if !self.letters.contains(&(seat, letter.clone())) {
             self.letters.push((seat, letter));
         }
     }
 
-    /// A report that decides nothing is delivered at once.
+    /// Immediately delivers this host's reports that cannot affect a decision.
     fn deliver_unimportant(&mut self, seat: usize) {
         let staged = self
             .newest
@@ -239,7 +243,7 @@ impl Small {
         }
     }
 
-    /// What the healthy others say of this host: they heard it just now.
+    /// Returns the healthy peers' reports on this host. Each has just seen it.
     fn peers(&self, seat: usize) -> BTreeMap<String, Option<u64>> {
         let host = &self.seats[seat];
         let heard = u64::from(host.run) * 2 + u64::from(host.runs.is_some());
@@ -250,7 +254,7 @@ impl Small {
     }
 }
 
-/// What clients or other hosts can tell from outside.
+/// Returns whether clients or other hosts can observe this effect.
 const fn is_seen(act: &Effect) -> bool {
     matches!(
         act,

@@ -1,6 +1,12 @@
-//! The exhaustive explorer: three members, a plan over two of their nodes, a budget of one; every order of
-//! delivering, deciding, appending and acting, with a bounded number of troubles anywhere, through the real
-//! functions. What must hold is judged in every state; where nothing can happen, everything must rest.
+//! An exhaustive state-space explorer for a small cluster: three members, one plan over two nodes,
+//! and at most one node unavailable.
+//!
+//! It runs the real state machines through every order of message delivery, decisions, appends and
+//! host effects, with a bounded number of faults at any point. It checks the invariants in every
+//! state. A state with no possible move must be settled.
+//!
+//! `model` defines the state and `moves` the transitions. `cluster` drives the log and the leader,
+//! and `host` drives the agents.
 
 mod group;
 mod host;
@@ -13,23 +19,23 @@ use aegis_updates::base::digest::Digest;
 use moves::{Kind, Move};
 use small::{Setup, Small};
 
-/// States that one exploration may visit in CI; `STATES` for more.
+/// Default limit on the states of one exploration. The `STATES` variable overrides it.
 const STATES: u64 = 8_000;
 
-/// What one exploration visited.
+/// Statistics of one exploration.
 #[derive(Debug)]
 struct Visited {
     states: usize,
     moves: usize,
     depth: usize,
-    /// Nothing was left to visit.
+    /// Every reachable state was visited within the limit.
     exhausted: bool,
-    /// How the plan stood where everything rested.
+    /// Number of settled states for each plan status.
     ends: BTreeMap<String, usize>,
 }
 
-/// Every state that `troubles` troubles of these kinds can lead to, as far as the bound reaches. Breadth first, so
-/// that a path to something wrong is a shortest one.
+/// Visits every state reachable with at most `max_faults` faults of these kinds, up to the state
+/// limit. The search is breadth-first, so a violation is reported with a shortest path.
 fn explore(setup: Setup, kinds: &[Kind], troubles: u8) -> Result<Visited, String> {
     let states_max = crate::number("STATES", STATES) as usize;
     let mut start = Small::start(setup);
@@ -48,7 +54,7 @@ fn explore(setup: Setup, kinds: &[Kind], troubles: u8) -> Result<Visited, String
         visited.depth = depth;
         if small.rests() {
             *visited.ends.entry(small.end()).or_default() += 1;
-            // What still hangs may strike a plan that is over.
+            // A delayed decision can still be appended after the plan has ended.
             if small.held.is_none() {
                 continue;
             }
@@ -87,7 +93,7 @@ fn path(parents: &HashMap<Digest, (Digest, Option<Move>)>, to: Digest) -> String
     words.join("\n")
 }
 
-/// Says how many states there are.
+/// Runs an exploration and prints its statistics. Panics on a violation.
 fn told(what: &str, setup: Setup, kinds: &[Kind], troubles: u8) -> Visited {
     let visited = explore(setup, kinds, troubles)
         .unwrap_or_else(|wrong| panic!("{what}, {kinds:?}: {wrong}"));
@@ -95,7 +101,7 @@ fn told(what: &str, setup: Setup, kinds: &[Kind], troubles: u8) -> Visited {
     visited
 }
 
-/// How many troubles a path may have: one in CI, `TROUBLES` for more.
+/// Returns the number of faults allowed on one path: 1, unless `TROUBLES` overrides it.
 fn troubles() -> u8 {
     crate::number("TROUBLES", 1) as u8
 }
@@ -112,7 +118,7 @@ fn a_good_release_with_a_trouble_anywhere() {
     let mut ends = BTreeSet::new();
     for kind in Kind::ALL {
         let visited = told("a good release", Setup::default(), &[kind], troubles());
-        // A member or a decision that is late multiplies what follows, beyond what CI has time for.
+        // Lagging members and delayed decisions produce more states than CI has time for.
         let all = visited.exhausted || kind == Kind::Lateness || troubles() > 1;
         assert!(all, "{kind:?}: {visited:?}");
         ends.extend(visited.ends.into_keys());
@@ -123,7 +129,7 @@ fn a_good_release_with_a_trouble_anywhere() {
     );
 }
 
-/// The second node is the leader's own: whoever took over takes both back.
+/// The second node is the original leader's, so its successor must roll back both nodes.
 #[test]
 fn a_release_that_is_bad_on_the_second_node_with_a_trouble_anywhere() {
     let setup = Setup {
@@ -141,7 +147,7 @@ fn a_release_that_is_bad_on_the_second_node_with_a_trouble_anywhere() {
     );
 }
 
-/// The explorer catches: with a bug planted in its world it finds two hosts down, by a shortest path.
+/// Tests the explorer itself. With a bug seeded in the model, it must find two hosts down at once.
 #[test]
 fn a_leader_that_frees_slots_is_found() {
     let setup = Setup {

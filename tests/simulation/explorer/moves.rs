@@ -1,37 +1,40 @@
-//! What can happen next, and doing it. A usual move is what any run is made of; a trouble strikes a bounded
-//! number of times on a path. Time passes only when nothing else is left to do, or as a trouble.
+//! The explorer's transitions: which moves are possible in a state, and what they do.
+//!
+//! Normal moves occur in every run. Faults occur a bounded number of times on each path. Time
+//! passes only when no other move is possible, or as a fault.
 
 use aegis_updates::machine::commands::{CancelPlan, Command, FailHandoff, PausePlan, RollBackPlan};
 use aegis_updates::plans::plan::Status;
 
 use super::small::{HOSTS, PLAN, Small, member, name};
 
-/// Longer than a permit's lease and a grant's age, so that one jump makes both stale.
+/// Longer than a permit's lease and a grant's maximum age, so that one time jump expires both.
 const JUMP_MS: u64 = 6_000;
-/// A host's round.
+/// Interval between a host's periodic inputs.
 const ROUND_MS: u64 = 250;
-/// More than all deadlines of one step together: what has not moved by then never will.
+/// Longer than all deadlines of one step together. A state that has not changed by then is stuck.
 const PATIENCE_MS: u64 = 100_000;
 
-/// A member lags by at most so many entries, and a decision hangs so long: more than a grant and both its permits.
+/// How many entries a member may lag, or a decision be delayed. This is more than a grant and its
+/// two permits.
 const ENTRIES_LATE_MAX: u64 = 4;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Move {
-    /// The act in flight takes effect and ends.
+    /// Applies and completes this host's running effect.
     Effect(usize),
     Deliver(usize),
     Decide,
     Append,
     AppendHeld,
     HandOver,
-    /// A lagging member applies what is committed.
+    /// A lagging member applies all committed entries.
     CatchUp(usize),
     Wait,
     Trouble(Trouble),
 }
 
-/// Kinds of trouble, explored one by one.
+/// Groups of faults. Each group is explored separately.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     Loss,
@@ -56,16 +59,18 @@ impl Kind {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Trouble {
     Lose(usize),
-    /// A decision hangs, and its leader decides anew meanwhile.
+    /// A decision is delayed, and the leader decides again in the meantime.
     Hold,
     HandoffFails,
     ChangeLeader(usize),
     Lag(usize),
-    /// The daemon dies, before or after the effect of its act.
+    /// The daemon crashes before its running effect is applied.
     CrashBefore(usize),
+    /// The daemon crashes after its effect is applied, but before it sees the result.
     CrashAfter(usize),
-    /// Nobody does anything for a while; or this host does not, and then wakes.
+    /// Time jumps forward while every host is idle.
     TimePasses,
+    /// This host is frozen while time jumps forward, and then resumes its effect.
     Freeze(usize),
     Pause,
     Cancel,
@@ -96,7 +101,7 @@ impl Small {
         moves
     }
 
-    /// What happens without any trouble; empty only where everything rests.
+    /// Returns the moves that are possible without a fault. Empty only in a settled state.
     pub fn usual(&self) -> Vec<Move> {
         let mut moves: Vec<Move> = (0..HOSTS)
             .filter(|seat| self.seats[*seat].acting.is_some())
@@ -182,7 +187,8 @@ impl Small {
         self.rounds(None);
     }
 
-    /// Nothing lags or hangs for ever: each would be tried against all that follows.
+    /// Ends lags and drops delayed decisions after `ENTRIES_LATE_MAX` entries. Otherwise each would
+    /// be combined with every later state.
     fn patience_ends(&mut self) {
         let newest = self.newest.index;
         let over = |since: u64| newest >= since + ENTRIES_LATE_MAX;
@@ -220,7 +226,7 @@ impl Small {
             }
             Trouble::CrashAfter(seat) => {
                 if let Some((_, act)) = self.seats[seat].acting.take() {
-                    // Nobody hears what came of it.
+                    // The result is lost in the crash.
                     let _ = self.effect(seat, &act);
                 }
                 self.wake(seat);
@@ -241,8 +247,8 @@ impl Small {
         }
     }
 
-    /// Until something can happen again, or everything rests. What never moves again is left as it is, and is
-    /// found out by its having nothing to do.
+    /// Advances time until another move is possible or the state is settled. Records an I11
+    /// violation on timeout.
     fn wait(&mut self) {
         let until_ms = self.now_ms + PATIENCE_MS;
         while self.now_ms < until_ms {
@@ -280,7 +286,8 @@ impl Small {
         plan.is_none_or(|plan| plan.status.is_final())
     }
 
-    /// The plan is over, or waits for an operator; and no host keeps a healthy database from its clients.
+    /// Returns whether the plan has ended or waits for an operator, and no healthy database is out
+    /// of rotation or holds a slot (a unit of the disruption budget).
     pub fn rests(&self) -> bool {
         let plan = self.newest.state.plans.get(&PLAN);
         let over = plan.is_some_and(|plan| {

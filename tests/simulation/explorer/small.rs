@@ -1,5 +1,6 @@
-//! The explorer's world: three hosts, all voters; letters and decisions under way as data; time stands still but
-//! where a move lets it pass. The machines are the real ones. What can happen is in `moves`.
+//! The state that the explorer searches: three hosts, all voters, that run the real state machines.
+//! Messages and decisions in flight are stored as data, and time advances only through a move. The
+//! transitions are in `moves`.
 
 use std::rc::Rc;
 
@@ -24,16 +25,16 @@ pub const HOSTS: usize = 3;
 /// The only plan.
 pub const PLAN: PlanId = PlanId(1);
 
-/// What is the same on every path of one exploration.
+/// Parameters that are fixed for one exploration.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Setup {
     /// The new binary is never healthy on this host.
     pub bad: Option<usize>,
-    /// A planted bug: whoever comes to lead frees every slot.
+    /// A seeded bug: each new leader frees every slot of the disruption budget.
     pub new_leaders_free_slots: bool,
 }
 
-/// A state of the log, and the digest of what it means.
+/// The cluster state at one log index, with a digest that ignores the journal.
 #[derive(Debug)]
 pub struct Stamped {
     pub state: State,
@@ -41,7 +42,7 @@ pub struct Stamped {
     pub meaning: String,
 }
 
-/// One host: its machine, its files and its database's process, without time.
+/// One model host: its agent state machine, its files and its database process.
 #[derive(Debug, Clone)]
 pub struct Seat {
     pub machine: Machine,
@@ -54,22 +55,26 @@ pub struct Seat {
     pub ready: bool,
     pub drained: bool,
     pub acting: Option<(u64, Effect)>,
-    /// Taken from traffic by its daemon while it served.
+    /// The daemon took the database out of rotation while it was serving.
     pub down_by_plan: bool,
-    /// What its member has applied.
+    /// The cluster state that this host's member has applied.
     pub applied: Rc<Stamped>,
-    /// It applies nothing more until it catches up, at the latest some entries after this one.
+    /// The log index at which the member began to lag. It applies nothing until it catches up, at
+    /// most `ENTRIES_LATE_MAX` entries later.
     pub lags: Option<u64>,
-    /// The machine when it was last printed, and what that gave: most moves change one host.
+    /// The state machine when it was last fingerprinted, and that digest. Cached because most moves
+    /// change only one host.
     pub printed: Option<Rc<(Machine, Digest)>>,
 }
 
+/// A message from a host to the leader: a report, or a request for a permit to drain or restart.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Letter {
     Report(Observation),
     Permit(Permit),
 }
 
+/// One state of the search.
 #[derive(Debug, Clone)]
 pub struct Small {
     pub setup: Setup,
@@ -81,13 +86,15 @@ pub struct Small {
     pub newest: Rc<Stamped>,
     pub seats: Vec<Seat>,
     pub letters: Vec<(usize, Letter)>,
-    /// What the leader decided and has not appended yet; and one that hangs while it decides anew, since when.
+    /// A decision that the leader has not appended yet.
     pub decided: Option<Command>,
+    /// A delayed decision, with the log index at which the delay began. The leader may decide again
+    /// in the meantime.
     pub held: Option<(Command, u64)>,
-    /// A lagging leader has not seen its own last proposal come back.
+    /// The leader is lagging and has not applied its last proposal.
     pub in_flight: bool,
     pub troubles: u8,
-    /// The first thing found wrong on this path.
+    /// The first violation on this path.
     pub wrong: Option<String>,
 }
 
@@ -108,7 +115,8 @@ pub fn member(seat: usize) -> MemberId {
 }
 
 impl Small {
-    /// A formed cluster whose plan is staged everywhere: from here on order matters.
+    /// Returns the initial state: a formed cluster with the release staged on the plan's nodes. The
+    /// order of moves matters only from here on.
     pub fn start(setup: Setup) -> Self {
         let nothing = Rc::new(Stamped {
             state: State::default(),
@@ -233,7 +241,8 @@ impl Small {
         };
         let spec = Spec {
             release: Some(release),
-            // The leader's node and one more; the third member only votes and serves.
+            // The plan covers the leader's node and one more. The third member only votes and
+            // serves.
             drain_ms: None,
             nodes: Some([name(0), name(1)].into()),
             strategy: strategy(),
@@ -255,7 +264,7 @@ impl Small {
         });
     }
 
-    /// The first of what can happen, again and again, until something is so.
+    /// Takes the first normal move repeatedly until the condition holds.
     fn quietly(&mut self, so: impl Fn(&Self) -> bool) {
         for _ in 0..200 {
             if so(self) {
@@ -264,12 +273,12 @@ impl Small {
             let first = self.usual().into_iter().next();
             self.take(&first.expect("something can happen"));
         }
-        panic!("it did not come to be");
+        panic!("the setup did not reach the expected state");
     }
 }
 
-/// Nothing waits in it but for other parties; and the databases' count alone would let two be down, so that
-/// what keeps it to one is the slot.
+/// Returns a strategy without fixed delays. `min_available` alone would allow two databases to be
+/// down, so only the slot limit (`max_unavailable`) keeps it to one.
 fn strategy() -> Strategy {
     let none = Millis(0);
     Strategy {

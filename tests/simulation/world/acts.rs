@@ -1,5 +1,8 @@
-//! What each act does to a model host: how long it takes, when its effect falls, what it gives. A crash may
-//! come before the effect, after it, or leave it running.
+//! Models the agent's effects (operations such as stage, swap and stop) on a host: their duration,
+//! their changes and their results.
+//!
+//! An effect is started, applied and finished in three separate events. A crash can therefore come
+//! before it is applied, come after it, or leave it running.
 
 use aegis_updates::agent::machine::{
     Done, Effect, Failure, FailureKind, Gave, Input, Process as Seen, Source,
@@ -52,7 +55,8 @@ impl World {
         );
     }
 
-    /// A node that was taken because it was sick is drained only while its host sees that it still is.
+    /// Checks that a node granted a rollback for being unhealthy is drained only while its host's
+    /// probe still shows that.
     fn drains_the_sick(&mut self, id: MemberId, act: &Effect) {
         let member = self.member(id);
         let disk = &member.agent.disk;
@@ -70,7 +74,7 @@ impl World {
         self.truth.judged("drains", id, hosts::still_sick(looked));
     }
 
-    /// The instant of the effect.
+    /// Applies a running effect to the host and schedules its completion.
     pub fn act_acts(&mut self, id: MemberId, act: u64, life: u64) {
         let Some(running) = self.in_flight(id, act, life) else {
             return;
@@ -98,6 +102,8 @@ impl World {
         );
     }
 
+    /// Completes or cancels an effect and reports the result to the agent. An orphaned effect only
+    /// releases the executor's lock.
     pub fn act_ends(&mut self, id: MemberId, act: u64, life: u64, cancelled: bool) {
         let Some(running) = self.in_flight(id, act, life) else {
             return;
@@ -110,7 +116,7 @@ impl World {
                 Effect::WaitDrained { .. } | Effect::Stage { .. }
             )
         {
-            // It ends as it would have.
+            // It is too late to cancel, so the effect completes normally.
             return;
         }
         self.member_mut(id).agent.running = None;
@@ -137,7 +143,7 @@ impl World {
         }
     }
 
-    /// The act, if it still runs; put off while its daemon is frozen.
+    /// Returns the effect if it is still running.
     fn in_flight(&self, id: MemberId, act: u64, life: u64) -> Option<&Running> {
         let running = self.member(id).agent.running.as_ref();
         running.filter(|running| running.id == act && running.life == life)
@@ -209,7 +215,7 @@ impl World {
         let host = &mut self.member_mut(id).host;
         let runs = host.process.as_ref().map(|process| process.digest);
         let there = match from {
-            // A plan that leads back stages nothing: what it wants was kept.
+            // A rollback plan stages nothing, because its target is a saved binary.
             Source::Staged => host.staged.contains(&digest) || host.backups.contains(&digest),
             Source::Backup => host.backups.contains(&digest),
             Source::Running => runs == Some(digest),
@@ -305,7 +311,8 @@ impl World {
         Ok(Gave::Nothing)
     }
 
-    /// A rename forward or back, not one that puts a node back: a permit covers it, and the rollback is kept.
+    /// Checks that a permit covers the swap of an update or rollback, and that an update has saved
+    /// its rollback target. Swaps that only revert an abandoned update are exempt.
     fn swap_is_covered(&mut self, id: MemberId, digest: Digest) {
         let member = self.member(id);
         let disk = &member.agent.disk;
@@ -313,7 +320,8 @@ impl World {
             return;
         };
         let wanted = intent.goal.wants().map(|binary| binary.digest);
-        // The process that the file goes back for may have ended since.
+        // A revert reinstalls the running binary, whose process may have exited since the effect
+        // began.
         let ran = member.agent.running.as_ref().and_then(|act| act.process);
         if disk.alone.is_some() || wanted != Some(digest) || ran == Some(digest) {
             return;
@@ -332,7 +340,8 @@ impl World {
         self.truth.judged("I21", id, kept);
     }
 
-    /// What it says of its work when that has ended. Later it may say so again, of a database that fell ill and healed.
+    /// Checks a host's first reported result for a generation against what actually happened. Later
+    /// results are not checked, because the database may have become unhealthy and recovered since.
     pub fn answers_truly(&mut self, id: MemberId, report: &Report) {
         let Report::Answered { answer, acted } = report else {
             return;
@@ -442,7 +451,7 @@ impl World {
     }
 }
 
-/// How long an act takes after its effect, at least and at most.
+/// Returns the minimum and maximum milliseconds from applying an effect to its completion.
 const fn lasts(act: &Effect) -> (u64, u64) {
     match act {
         Effect::Stage { .. } => (50, 800),

@@ -1,5 +1,8 @@
-//! The driver of one host's machine: gives `advance` its inputs and does what it asks for. The acts
-//! themselves are in `acts`; nothing here decides.
+//! Drives one host's agent state machine: passes inputs to `advance` and performs the actions that
+//! it returns. Also models the messages between hosts and the leader.
+//!
+//! The ledger is the agent's durable record of its progress. A permit is a short lease from the
+//! leader to drain, restart or start. Operations on the host are modelled in `effects`.
 
 use aegis_updates::access::principal::Principal;
 use aegis_updates::agent::machine::{
@@ -21,38 +24,40 @@ use super::member::Daemon;
 use super::{Event, World};
 
 pub struct Agent {
-    /// What a crash leaves: the ledger as it was last written.
+    /// The ledger as last persisted. It survives a crash.
     pub disk: Ledger,
-    /// The daemon's own; `None` while it is down or waits for the executor's lock.
+    /// The in-memory state machine. `None` while the daemon is down or waits for the executor's
+    /// lock.
     pub machine: Option<Machine>,
     pub running: Option<Running>,
-    /// Which life of the daemon this is.
+    /// Increases with each start of the daemon.
     pub life: u64,
-    /// When this host last had proof that the group commits, in real time.
+    /// When this host last had proof that the cluster can commit, in true simulation time.
     pub contact_ms: u64,
-    /// The newest report that the trace has shown; repetitions are not.
+    /// Sequence number of the newest traced report. Resent reports are not traced.
     pub said: u64,
 }
 
-/// The one act in flight. A crash may leave it running, as a child that holds the lock.
+/// The effect in progress. After a daemon crash it may continue as an orphaned child process that
+/// holds the executor's lock.
 #[derive(Debug, Clone)]
 pub struct Running {
     pub id: u64,
     pub act: Effect,
-    /// The binary of the process that ran when it was told.
+    /// The binary that was running when the effect started.
     pub process: Option<Digest>,
     pub life: u64,
     pub effect_done: bool,
     pub orphan: bool,
 }
 
-/// What a host sends to whoever leads.
+/// A message from a host to the leader.
 #[derive(Debug, Clone)]
 pub enum Letter {
     Report(Observation),
-    /// With its arrival, while it waits at the leader.
+    /// A permit request. It carries its arrival while it waits at the leader's cache barrier.
     Permit(NodeName, Permit, Option<Arrival>),
-    /// And what its member's wall clock shows, and how far that has applied.
+    /// A health sample, with the sender's wall clock and applied index.
     Sample(Sample, u64, u64),
 }
 
@@ -69,7 +74,8 @@ impl Agent {
     }
 }
 
-/// Without making a copy: this is asked after every entry.
+/// Returns whether the agent already has this node's current state. Avoids building an `Applied`,
+/// because it runs after every entry.
 fn says_the_same(known: &Applied, node: &Node, live: bool) -> bool {
     known.sequence == node.sequence
         && known.generation == node.generation
@@ -80,7 +86,7 @@ fn says_the_same(known: &Applied, node: &Node, live: bool) -> bool {
 }
 
 impl World {
-    /// A daemon starts: it says so once it holds the executor's lock.
+    /// Starts a daemon. Its agent starts once it holds the executor's lock.
     pub fn start_daemon(&mut self, id: MemberId) {
         let now = self.now;
         let member = self.member_mut(id);
@@ -94,7 +100,8 @@ impl World {
         self.take_lock(id);
     }
 
-    /// Says `Restarted` when no act of an earlier life runs any more.
+    /// Starts the agent and sends it `Restarted`, unless an effect from before the restart is still
+    /// running.
     pub fn take_lock(&mut self, id: MemberId) {
         let member = self.member_mut(id);
         if !member.is_awake() || member.agent.running.is_some() || member.agent.machine.is_some() {
@@ -105,7 +112,7 @@ impl World {
         self.lap_agent(id);
     }
 
-    /// One round of what the driver says again and again.
+    /// Sends the agent its periodic inputs: leader contact, applied state and a health probe.
     pub fn lap_agent(&mut self, id: MemberId) {
         if !self.member(id).is_awake() {
             return;
@@ -119,7 +126,8 @@ impl World {
         self.look(id);
     }
 
-    /// Until this daemon goes round again: soon where work is in hand or it leads.
+    /// Returns the delay until this daemon's next step. It is shorter on a leader and while work is
+    /// in progress.
     pub fn lap_gap(&mut self, id: MemberId) -> u64 {
         let member = self.member(id);
         let works = member.agent.machine.as_ref().is_some_and(|machine| {
@@ -133,7 +141,7 @@ impl World {
         }
     }
 
-    /// The log's word on this node, from this member's own applied state, when it is another than the last.
+    /// Sends the agent its node's record from this member's applied state, if it may have changed.
     pub fn wake_agent(&mut self, id: MemberId) {
         let member = self.member(id);
         let (Some(node), Some(machine)) = (member.state.node_of_member(id), &member.agent.machine)
@@ -146,7 +154,7 @@ impl World {
             .and_then(|intent| member.state.plans.get(&intent.plan));
         let live = plan.is_some_and(|plan| plan.status.is_live());
         let known = machine.memory.applied.as_ref();
-        // In a hard fork what other nodes do counts too, and in a drain the time.
+        // A hard fork also depends on other nodes and a drain on the time, so always resend those.
         let alone = plan.is_none_or(|plan| !plan.strategy.hard_fork && plan.until.is_none());
         let contact = member.agent.contact_ms.max(member.booted_ms);
         let is_over = |until: Until| match self.now.saturating_sub(contact) < ISOLATED_AFTER.0 {
@@ -160,6 +168,7 @@ impl World {
         }
     }
 
+    /// Probes the database and sends the result to the agent.
     pub fn look(&mut self, id: MemberId) {
         let now = self.now;
         let database = self.database(id);
@@ -200,7 +209,8 @@ impl World {
         }
     }
 
-    /// Gives the machine one input and does what it asks, in order. A crash may fall between any two.
+    /// Passes one input to `advance` and performs its actions in order. The daemon may crash before
+    /// any of them.
     pub fn tell(&mut self, id: MemberId, input: Input) {
         if !self.member(id).is_awake() {
             return;
@@ -302,7 +312,8 @@ impl World {
         }
     }
 
-    /// To the leader this member knows of. Lost, late or doubled, as the network likes.
+    /// Sends a message to the leader that this member knows. In the fault phase it may be lost,
+    /// delayed or duplicated.
     pub fn send(&mut self, from: MemberId, letter: Letter) {
         let Some(to) = self.known_leader(from) else {
             self.coverage.letters_lost += 1;
@@ -337,7 +348,8 @@ impl World {
         }
     }
 
-    /// The leader of the newest term this member's own log shows.
+    /// Returns the current leader if its messages reach this member, or else the last leader in the
+    /// member's own state.
     fn known_leader(&self, from: MemberId) -> Option<MemberId> {
         let member = self.member(from);
         if member.lead.is_some() {
@@ -349,7 +361,7 @@ impl World {
         if heard { Some(leader) } else { known }
     }
 
-    /// A letter arrives. Only a member that believes it leads takes it.
+    /// Delivers a message. The recipient drops it unless it believes that it is the leader.
     pub fn letter(&mut self, from: MemberId, to: MemberId, letter: Letter) {
         if !self.is_awake(to) || !self.links.passes(from, to) || self.member(from).removed {
             return;
@@ -405,7 +417,7 @@ impl World {
         }
     }
 
-    /// The leader's word back to a host.
+    /// Sends the leader's response to a host. It may be lost.
     pub fn answer(&mut self, from: MemberId, to: MemberId, input: Input) {
         if self.links.passes(from, to) && !(self.faulty() && self.random.percent(5)) {
             let at = self.now + self.random.between(1, 30);
@@ -419,6 +431,7 @@ impl World {
         }
     }
 
+    /// Sends a health sample to the leader.
     pub fn sample(&mut self, id: MemberId) {
         let member = self.member(id);
         let Some(machine) = member.agent.machine.as_ref().filter(|_| member.is_awake()) else {

@@ -1,4 +1,5 @@
-//! People with keys: they approve plans, in their scopes and outside of them, and replace an administrator who objects.
+//! Models users with signing keys. They approve plans inside and outside their scopes (named groups
+//! of nodes), rotate tokens, and replace an administrator who resists.
 
 use aegis_updates::access::principal::Role;
 use aegis_updates::access::token::Permission;
@@ -17,12 +18,12 @@ use aegis_updates::scopes::Scope;
 use super::{World, keys};
 
 pub const APPROVER: &str = "approver";
-/// The administrator who is to go, whom she brings in, and who takes her place.
+/// The administrator to be replaced, an approver that she creates, and her successor.
 const OLD: &str = "olga";
 const FRIEND: &str = "fred";
 const NEW: &str = "nina";
 const SCRIPT: &str = "script";
-/// The operator makes the plans, and has a key too.
+/// Includes the operator, who creates the plans and also has a key.
 const SIGNERS: [&str; 6] = ["ann", "bob", "eve", "operator", OLD, FRIEND];
 const TTL_MS: u64 = 86_400_000;
 
@@ -64,7 +65,7 @@ impl World {
         }
     }
 
-    /// In somebody else's plan, and says yes to it at once.
+    /// Changes the digest in another user's plan, and immediately approves it as the same user.
     fn choose_another_file(&mut self, plan: &Plan) {
         let Some(mut release) = plan.release.clone() else {
             return;
@@ -88,8 +89,10 @@ impl World {
         self.approve("bob", &edited);
     }
 
-    /// Her own token, a script's, or one that is not hers to touch. None that has run out: it would count again, and
-    /// the model does not know how long ago its maker was.
+    /// Has the old administrator rotate her own token, a script's, or one that she may not rotate.
+    ///
+    /// Expired tokens are skipped. Rotation would make them valid again, and the model does not
+    /// track how long ago their creator was valid.
     fn rotate(&mut self) {
         let id = [OLD, SCRIPT, SCRIPT, NEW, "ann"][self.chance.between(0, 4) as usize].to_owned();
         let state = &self.oracle.state;
@@ -121,7 +124,7 @@ impl World {
         self.keep_scopes();
     }
 
-    /// The halves that two teams roll, each with nobody, an owner, or several who approve there.
+    /// Defines one scope for each team's half of the nodes, with zero, one or several approvers.
     fn keep_scopes(&mut self) {
         let nodes: Vec<NodeName> = self.oracle.state.nodes.keys().cloned().collect();
         let halves: [&[NodeName]; 2] = nodes.split_at(nodes.len() / 2).into();
@@ -138,7 +141,8 @@ impl World {
         }
     }
 
-    /// What she sent meanwhile was let in by a member that had not heard of it yet.
+    /// Replaces the old administrator, then submits a command from her, as if a member that had not
+    /// applied the replacement had authenticated it.
     fn replace_admin(&mut self) {
         let text = keys::replacement(&self.oracle.state, OLD, NEW);
         let signers = SIGNERS.into_iter().filter(|_| self.chance.percent(70));

@@ -1,4 +1,6 @@
-//! Programs that keep values at the members and invalidate them, and the leader's barrier before a restart permit.
+//! Models clients that cache and invalidate values on members, and the leader's cache barrier
+//! (I20). The barrier delays a restart permit until the other members have applied the latest
+//! invalidation.
 
 use aegis_updates::base::ids::{MemberId, NodeName};
 use aegis_updates::base::limits::HEALTH_AGE_MAX;
@@ -9,10 +11,10 @@ use aegis_updates::machine::commands::InvalidateCache;
 use super::World;
 use crate::invariants::i20;
 
-/// As the control floor: for so long a permit waits for the next samples.
+/// How long a permit request waits at the barrier for new health samples, as in `control`.
 const NEXT_SAMPLES_MS: u64 = 1_300;
 
-/// How things stood at the leader when a permit arrived.
+/// The time and the leader's log indexes when a permit request arrived.
 #[derive(Debug, Clone, Copy)]
 pub struct Arrival {
     pub at_ms: u64,
@@ -20,6 +22,7 @@ pub struct Arrival {
     pub invalidated: u64,
 }
 
+/// The cache barrier's decision on a permit request.
 pub enum Barrier {
     Open,
     Waits,
@@ -27,10 +30,10 @@ pub enum Barrier {
 }
 
 impl World {
-    /// A row is read at every member, and kept where it was not found. Now and then it changes.
+    /// Reads one key on every member and caches it on a miss. Sometimes invalidates it afterwards.
     pub fn use_caches(&mut self) {
         let key = format!("row {}", self.chance.between(1, 3));
-        // An epoch is a second: what is read now is true now.
+        // The cache epoch is the current second, so a value read now is up to date.
         let epoch = self.now / 1_000;
         for member in self.members.iter().filter(|member| member.is_awake()) {
             let floor = member.state.cache_floor(&key);
@@ -82,7 +85,7 @@ impl World {
         }
     }
 
-    /// I20's word on a permit that is appended. The way back waits for nobody.
+    /// Checks I20 for a permit that is about to be appended. Rollbacks are exempt from the barrier.
     pub fn passed_barrier(
         &mut self,
         leader: MemberId,

@@ -1,4 +1,6 @@
-//! The databases' clients, behind a balancer that goes by readiness and never retries: what they reach, and what they write.
+//! Models database clients behind a load balancer that follows readiness and never retries. Checks
+//! that their requests and writes survive (I18), that drains end on time, and that a hard fork
+//! never serves two versions.
 
 use aegis_updates::base::ids::MemberId;
 use aegis_updates::base::limits::ISOLATED_AFTER;
@@ -10,7 +12,8 @@ use super::member::Member;
 use crate::invariants::{hosts, i18};
 
 impl World {
-    /// Every database that serves, and that its daemon has seen healthy, acknowledges a write.
+    /// Adds one acknowledged write to each database that serves and was healthy at its last probe.
+    /// Then checks hard forks and drains.
     pub fn clients_act(&mut self) {
         for member in &mut self.members {
             let is_ready = self.truth.host(member.id).healthy_at_last_look;
@@ -20,7 +23,8 @@ impl World {
         self.look_at_drains();
     }
 
-    /// Its daemon drains or stops a database that it saw healthy, and that is.
+    /// Called when a daemon drains or stops its database. If the database is healthy and the daemon
+    /// knew it, checks that the balancer has had time to stop sending requests.
     pub fn takes_from_clients(&mut self, id: MemberId) {
         let is_healthy = self.member(id).host.is_healthy(self.now);
         let seen = self.truth.host(id);
@@ -31,7 +35,8 @@ impl World {
         }
     }
 
-    /// Older data were put back.
+    /// Called when older data may have been restored. Checks that writes are lost only in a
+    /// rollback that an operator requested.
     pub fn loses_writes(&mut self, id: MemberId, lost: u64) {
         let work = self.member(id).agent.disk.work.as_ref();
         let ways_back = &self.oracle.orders.ways_back;
@@ -43,7 +48,8 @@ impl World {
             .judged("I18", id, i18::writes_stay(lost, is_asked_for));
     }
 
-    /// For how long each host has been able to know that its drain is over, and has kept clients away.
+    /// Checks how long each host has stayed drained since it could have known that its drain
+    /// expired.
     fn look_at_drains(&mut self) {
         if self.oracle.orders.drains.is_empty() {
             return;
@@ -72,8 +78,10 @@ impl World {
         is_over && agent.machine.is_some() && member.applied as u64 >= *said_at
     }
 
-    /// While a plan brings one, no client reaches the old release on one node and the new one on another. On the way back
-    /// nodes wait for each other no longer than a permit may take, for clients have nobody else.
+    /// Checks that the old and the new release never serve at the same time during a hard fork.
+    ///
+    /// Rollbacks are exempt. There, nodes wait for each other only as long as a permit may take,
+    /// because clients have no other node to use.
     fn look_at_hard_fork(&mut self) {
         let plan = self.oracle.state.live_plan();
         let moves = |plan: &&Plan| {
@@ -87,7 +95,7 @@ impl World {
             .members
             .iter()
             .filter(|member| member.host.serves(self.now));
-        // An earlier plan left it on what this one brings.
+        // Ignore nodes that an earlier plan left on this plan's release.
         let serving = serving.filter(|member| !self.oracle.left_out.contains(&member.name));
         let serving = serving.filter_map(|member| {
             let progress = plan.nodes.get(&member.name)?;

@@ -1,4 +1,5 @@
-//! The members' wall clocks: what they show, what leaders make of what they hear of them, and what is true of them.
+//! Models the members' wall clocks, the cluster wall time that a leader derives from them, and the
+//! true upper bound on that time.
 
 use std::cmp::Reverse;
 
@@ -9,8 +10,8 @@ use aegis_updates::base::numbers::reached_by_majority;
 use super::World;
 use super::member::Member;
 
-/// As long as a leader may be frozen over a sample that has come, a sample's time on its way, and as long as its leader
-/// goes by it.
+/// How long an old clock reading can affect a leader: the longest freeze with a sample waiting,
+/// plus the longest network delay, plus the maximum age of a usable sample.
 const LATELY_MS: u64 = 24_000 + 6_100 + HEALTH_AGE_MAX.0;
 
 impl Member {
@@ -19,7 +20,7 @@ impl Member {
         self.wall_offset_ms = offset_ms;
     }
 
-    /// The most that its clock was ahead by lately.
+    /// Returns the furthest that this member's clock was ahead recently.
     fn was_ahead_by_ms(&self, now_ms: u64) -> i64 {
         let lately = |(until_ms, _): &&(u64, i64)| now_ms - until_ms <= LATELY_MS;
         let before = self.wall_jumps.iter().rev().take_while(lately);
@@ -31,7 +32,7 @@ impl Member {
 }
 
 impl World {
-    /// What a leader stamps, as the control floor does.
+    /// Returns the wall time that a leader stamps on an entry, computed as in `control`.
     pub fn cluster_wall_ms(&self, id: MemberId) -> u64 {
         let member = self.member(id);
         let reads = |voter: &MemberId| {
@@ -48,7 +49,8 @@ impl World {
             .unwrap_or(head.clock.wall_ms)
     }
 
-    /// A leader appends: no further than more than half of the voters' clocks truly were may its stamp go.
+    /// Updates the oracle's bound when a leader appends. No timestamp may exceed the time that a
+    /// majority of the voters' clocks actually showed.
     pub fn note_clocks(&mut self, leader: MemberId) {
         let voters = &self.member(leader).state.head.membership.voters;
         let shows = |voter: &MemberId| {

@@ -1,5 +1,6 @@
-//! The operator's colleagues: they hold rolls, label nodes, override gates, preview plans and give snapshots up. Each seed has only
-//! some of them, so that most plans still get to their end.
+//! Models the colleagues: optional actors that work alongside the operator. They place holds, label
+//! nodes, override safety checks (gates), preview plans and abort state snapshots. Each seed has
+//! only some of them, so that most plans still finish.
 
 use aegis_updates::access::principal::Role;
 use aegis_updates::base::ids::{NodeName, PlanId, SnapshotId};
@@ -35,8 +36,11 @@ impl World {
         }
     }
 
-    /// Nobody is left who would wait for tomorrow's window, or approve. And a hold may never end by itself: after
-    /// clocks were years ahead, the log's wall time stands.
+    /// Releases holds, overrides windows and drops scopes after the fault phase, so that plans can
+    /// finish.
+    ///
+    /// The run cannot wait for tomorrow's window, and no approver acts any more. A hold may also
+    /// never expire: after clocks were years ahead, the replicated wall time stands still.
     fn clear_the_way(&mut self) {
         let state = &self.oracle.state;
         let mut words: Vec<Command> = Vec::new();
@@ -108,7 +112,8 @@ impl World {
         }
     }
 
-    /// Of each plan that waits, once. It may be long until the operator executes it on that.
+    /// Previews each pending plan once. The operator may execute it against that preview much
+    /// later.
     fn preview(&mut self) {
         let state = &self.oracle.state;
         let waits = |plan: &&Plan| plan.status == Status::Pending;
@@ -125,7 +130,7 @@ impl World {
         }
     }
 
-    /// Also one whose fence has just gone up.
+    /// Sometimes aborts a state snapshot, including one whose write fence was only just raised.
     fn give_a_snapshot_up(&mut self) {
         let state = &self.oracle.state;
         let mut open = state.snapshots.open().next().map(|snapshot| snapshot.id);

@@ -1,4 +1,5 @@
-//! What the members do with the model log: elect, commit, deliver, apply. Decides nothing.
+//! Drives the model Raft log in `log`: elects leaders, appends and commits entries, and applies
+//! them on each member. It makes no decisions about plans.
 
 use aegis_updates::access::principal::Principal;
 use aegis_updates::base::ids::MemberId;
@@ -13,14 +14,15 @@ use super::World;
 use super::log::{Entry, Payload, Ticket};
 use super::member::Lead;
 
-/// Every member compares its state's digest with the others' at each of these indexes.
+/// Members compare state digests at every multiple of this log index.
 const COMPARED_EVERY: usize = 32;
 
 impl World {
-    /// One beat of consensus: acknowledge, commit, deliver, or elect.
+    /// Runs one consensus step. A leader with a quorum commits and delivers entries. Otherwise an
+    /// election starts after the timeout.
     pub fn raft(&mut self) {
         self.step_down();
-        // A leader that restarted has forgotten that it led, and is elected again or not at all.
+        // A restarted leader has lost its leadership and must win an election again.
         let leader = self
             .log
             .leader
@@ -50,7 +52,8 @@ impl World {
         }
     }
 
-    /// Voters and learners that exchange messages with this member both ways, itself included.
+    /// Returns the running voters and learners that this member can reach in both directions,
+    /// including itself.
     pub fn reached_by(&self, from: MemberId) -> Vec<MemberId> {
         let linked = |to: MemberId| {
             to == from || (self.links.passes(from, to) && self.links.passes(to, from))
@@ -66,7 +69,7 @@ impl World {
             .collect()
     }
 
-    /// A leader of an old term learns of the newer one from whoever it reaches that knows it.
+    /// Makes leaders of old terms step down once they can reach the current leader.
     fn step_down(&mut self) {
         let (term, leader) = (self.log.term, self.log.leader);
         for at in 0..self.members.len() {
@@ -92,7 +95,8 @@ impl World {
         }
     }
 
-    /// True when the candidate was elected: awake, its log complete, a majority behind it.
+    /// Elects the candidate if it is running, has every committed entry and reaches a majority.
+    /// Returns true on success.
     pub fn elect(&mut self, candidate: MemberId) -> bool {
         if !self.is_awake(candidate) || !self.log.may_lead(candidate, &self.reached_by(candidate)) {
             return false;
@@ -128,13 +132,13 @@ impl World {
         }
     }
 
-    /// Believes that it leads the newest term.
+    /// Returns whether this member believes that it leads the current term.
     pub fn leads(&self, id: MemberId) -> bool {
         let lead = self.member(id).lead.as_ref();
         lead.is_some_and(|lead| lead.term == self.log.term)
     }
 
-    /// When this voter last answered this leader.
+    /// Returns when this voter last responded to this leader.
     pub fn answered_ms(&self, leader: MemberId, voter: MemberId) -> u64 {
         let lead = self.member(leader).lead.as_ref();
         lead.and_then(|lead| lead.answered.get(&voter))
@@ -146,7 +150,7 @@ impl World {
         self.now < self.member(member).lags_until_ms
     }
 
-    /// Brings a member's own state up to the committed log.
+    /// Applies all outstanding committed entries to a member's state.
     fn deliver(&mut self, id: MemberId) {
         let length = self.log.len();
         self.log.hold(id, length);
@@ -160,7 +164,8 @@ impl World {
             match &entry.payload {
                 Payload::Blank => {
                     apply_first_of_term(&mut member.state, position);
-                    // Whoever holds it got it about then, and delivers it with the first entry that is committed after it.
+                    // A member receives the blank entry at about its append time, but applies it
+                    // only with the next commit.
                     let got_ms = entry.appended_ms.max(member.booted_ms);
                     let elected = Some(member.moment(got_ms));
                     member.elected_before = std::mem::replace(&mut member.elected, elected);
@@ -187,7 +192,7 @@ impl World {
                 lead.in_flight.remove(&ticket);
                 if let Some(tick) = lead.tick.take_if(|tick| tick.ticket == ticket) {
                     let total_ms = now - tick.due_ms;
-                    // A leader that is slow to apply knows no better.
+                    // The leader sees the commit only when it applies it, so apply lag counts too.
                     tick_ms = Some(now - entry.appended_ms);
                     let told = tick.told_ms > 0 && total_ms - tick.told_ms <= TICK_INTERVAL.0;
                     lead.untold_ms = if told { 0 } else { total_ms };
@@ -210,7 +215,8 @@ impl World {
         }
     }
 
-    /// Appends a command at a member that believes it leads. It may never be committed.
+    /// Appends a command on a member that believes it is the leader. The entry may never be
+    /// committed.
     pub fn append(
         &mut self,
         id: MemberId,
@@ -226,7 +232,7 @@ impl World {
         let applied = &member.state.head.term;
         let open = applied.opened && applied.number == term;
         if !(opening || open) {
-            // Nobody's write is taken before the term is open where it is led.
+            // The leader accepts no other writes until it has applied its `OpenTerm`.
             return None;
         }
         member.tickets += 1;
@@ -248,7 +254,7 @@ impl World {
             command,
         };
         if term != self.log.term || self.log.leader != Some(id) {
-            // A deposed leader's log: no majority will ever hold it.
+            // This leader is deposed, so the entry will never reach a majority.
             self.coverage.proposals_lost += 1;
             return Some(ticket);
         }

@@ -1,4 +1,4 @@
-//! The database processes: start, end, and the supervisor that keeps them running.
+//! Models the start and exit of database processes, and the supervisor that restarts them.
 
 use aegis_updates::base::digest::Digest;
 use aegis_updates::base::ids::MemberId;
@@ -8,7 +8,7 @@ use super::{Event, World};
 use crate::invariants::i21;
 use aegis_updates_testbed::rules::i05;
 
-/// The supervisor waits this long, then twice as long each time, before it starts it again.
+/// Base delay before the supervisor restarts a database. It doubles with each consecutive crash.
 const BACKOFF_MS: u64 = 500;
 const BACKOFF_MAX_MS: u64 = 8_000;
 
@@ -36,7 +36,8 @@ impl World {
         }
     }
 
-    /// Whoever started it: the data were copied or restored before, where that was asked for.
+    /// Checks I21 on every start, whatever triggered it: a requested data copy or restore has
+    /// already happened.
     fn started_in_turn(&mut self, id: MemberId, digest: Digest, form_before: u8) {
         let member = self.member(id);
         let Some(work) = member.agent.disk.work.as_ref().filter(|work| work.acted) else {
@@ -44,7 +45,8 @@ impl World {
         };
         let (host, intent) = (&member.host, &work.intent);
         let mut copies = host.copies.iter().map(|copy| copy.of);
-        // A way back that failed leaves the release as the last that served, and another program's data.
+        // After a failed rollback the release is still the last binary that served, but the data
+        // belongs to another binary.
         let mut is_kept = |back: Digest| match back == digest {
             true => form_before == host.form || copies.any(|of| of != digest),
             false => copies.any(|of| of == back),
@@ -86,7 +88,7 @@ impl World {
         self.at_time(now + wait, Event::KeepRunning { member: id });
     }
 
-    /// The supervisor's turn: it starts a database that ended by itself.
+    /// Restarts a database that exited unexpectedly, as the supervisor does.
     pub fn keep_running(&mut self, id: MemberId) {
         let member = self.member(id);
         if member.has_power() && member.host.kept_running && member.host.process.is_none() {

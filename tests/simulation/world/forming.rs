@@ -1,4 +1,5 @@
-//! The cluster before the first event: formed and joined by the real commands, databases up on the old binary.
+//! Sets up the cluster before the first event. The real commands form it and join the members, and
+//! every database starts on the initial binary.
 
 use aegis_updates::access::principal::{Principal, Role};
 use aegis_updates::access::token::Permission;
@@ -16,11 +17,11 @@ use super::log::{Entry, Payload};
 use super::member::{Daemon, Lead, Member, WALL_START_MS};
 use super::{Event, World};
 
-/// A join token outlives the forming by far.
+/// Far longer than forming the cluster takes.
 const JOIN_TOKEN_TTL_MS: u64 = 3_600_000;
 
 impl World {
-    /// Forms the cluster and starts everything.
+    /// Forms the cluster, starts the daemons and databases, and schedules the first events.
     pub fn form(&mut self) {
         self.now = 1;
         self.oracle.times.wall_bound_ms = WALL_START_MS;
@@ -33,7 +34,7 @@ impl World {
         for number in 0..self.setting.hosts {
             self.members.push(member(number, self.setting.old));
         }
-        // The first voter comes before all else, and is never lost.
+        // The initial membership precedes every command and is never lost.
         let mut payloads = vec![Payload::Blank, membership(1, 1)];
         payloads.push(self.submission(
             Principal::Member { member: first },
@@ -129,6 +130,7 @@ impl World {
         }
     }
 
+    /// Returns the entries that create a join token for a host and join it.
     fn joins(&self, number: usize) -> [Payload; 2] {
         let secret = Digest::of(format!("join {number}").as_bytes());
         let node = name(number);

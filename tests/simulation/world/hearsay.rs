@@ -1,4 +1,6 @@
-//! What databases hear of each other, and what leaders and hosts make of it.
+//! Models second-hand health information: what the leader has received about each database, and
+//! when a database's peers last saw it. Checks that leaders and hosts draw only justified
+//! conclusions from it.
 
 use std::collections::BTreeMap;
 
@@ -11,11 +13,11 @@ use super::World;
 use crate::invariants::hearsay;
 use crate::invariants::losses::Word;
 
-/// How often a database tells its peers that it is there.
+/// Interval between a database's heartbeats to its peers.
 const HEARTBEAT_MS: u64 = 500;
 
 impl World {
-    /// What this leader heard of every database.
+    /// Returns what this leader has received about the health of each database.
     pub fn words(&self, id: MemberId) -> Vec<Word> {
         let member = self.member(id);
         let heard = member.lead.iter().flat_map(|lead| {
@@ -25,7 +27,7 @@ impl World {
         heard.collect()
     }
 
-    /// A node that is failed for ill health was ill, as far as this leader heard.
+    /// Checks that the leader has evidence when it fails a node for being unhealthy.
     pub fn ill_is_ill(&mut self, id: MemberId, command: &Command) {
         let Command::FailNode(FailNode {
             node,
@@ -44,7 +46,7 @@ impl World {
         }
     }
 
-    /// What this host's peers say of its database.
+    /// Returns when each reachable, healthy peer last saw this host's database.
     pub fn peers_of(&self, id: MemberId) -> BTreeMap<String, Option<u64>> {
         let heard = self.truth.stopped_and_heard_ms(id).1 / HEARTBEAT_MS * HEARTBEAT_MS;
         self.members
@@ -56,14 +58,15 @@ impl World {
             .collect()
     }
 
-    /// What the work in hand rests on for having rejoined, if that is its peers' word.
+    /// Returns whether the host's current work relies on its peers' reports as proof of rejoining.
     pub fn takes_peers_word(&self, id: MemberId) -> bool {
         let machine = self.member(id).agent.machine.as_ref();
         let work = machine.and_then(|machine| machine.ledger.work.as_ref());
         work.is_some_and(|work| work.rejoin == Some(Rejoin::Peers))
     }
 
-    /// A host has just taken its peers' word: they heard its database since it was stopped.
+    /// Called when a host accepts its peers' reports. Checks that they saw its database after it
+    /// was stopped.
     pub fn was_seen_again(&mut self, id: MemberId) {
         let (stopped_ms, heard_ms) = self.truth.stopped_and_heard_ms(id);
         let judged = hearsay::seen_again(stopped_ms, heard_ms);

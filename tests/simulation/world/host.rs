@@ -1,5 +1,5 @@
-//! A model of one machine: the files that matter, the database process, and what a release does when it
-//! runs. Knows nothing of plans or of the log.
+//! Models one machine: its binaries and data, its database process, and how each release behaves
+//! when it runs. It has no knowledge of plan logic or the Raft log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,36 +8,38 @@ use aegis_updates::base::digest::Digest;
 use aegis_updates::base::ids::PlanId;
 use aegis_updates::plans::spec::Binary;
 
+/// How a release behaves once started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Behaviour {
     Good,
     NeverHealthy,
     CrashesAtStart,
-    /// Healthy at first; the process ends this long after its start.
+    /// Starts healthy, and exits this long after its start.
     DiesAfter {
         ms: u64,
     },
     WrongVersion,
-    /// Two thirds healthy, one third not, in turns.
+    /// Healthy for two periods, then unhealthy for one, repeatedly.
     Flapping {
         period_ms: u64,
     },
+    /// Becomes healthy this long after its start.
     Slow {
         ms: u64,
     },
 }
 
-/// What a good release needs to answer its first health check.
+/// How long a good release takes to pass its first health check.
 const WARM_UP_MS: u64 = 300;
 const CRASH_MS: u64 = 100;
 
 #[derive(Debug, Clone)]
 pub struct Release {
     pub binary: Binary,
-    /// In which form it writes its data. It reads older ones.
+    /// The data format that the release writes. It can also read older formats.
     pub form: u8,
     pub usual: Behaviour,
-    /// Where it behaves otherwise: by the host's number.
+    /// Exceptions to the default behaviour, by host index.
     pub on: BTreeMap<usize, Behaviour>,
 }
 
@@ -52,14 +54,14 @@ pub type Shelf = BTreeMap<Digest, Release>;
 
 #[derive(Debug, Clone)]
 pub struct Process {
-    /// Its number on this host; never used twice.
+    /// Identifies the process on its host. Never reused.
     pub run: u64,
     pub digest: Digest,
     pub version: String,
     pub behaviour: Behaviour,
     pub started_ms: u64,
     pub stopping: bool,
-    /// A fault of the machine, not of the release.
+    /// An injected host fault makes the process unhealthy until then, regardless of the release.
     pub sick_until_ms: u64,
 }
 
@@ -77,7 +79,7 @@ impl Process {
         }
     }
 
-    /// It does not end, or turn ill, by itself.
+    /// Returns whether the process stays running and healthy unless a fault occurs.
     pub const fn stays(&self) -> bool {
         matches!(
             self.behaviour,
@@ -89,7 +91,8 @@ impl Process {
         matches!(self.behaviour, Behaviour::Flapping { .. })
     }
 
-    /// Some starts are heard by their peers later than they serve.
+    /// How long peers take to see this process. For every fourth start, that is after it begins to
+    /// serve.
     const fn shy_ms(&self) -> u64 {
         if self.run % 4 == 3 { 3_000 } else { 0 }
     }
@@ -110,7 +113,7 @@ impl Process {
     }
 }
 
-/// The data as a program left them.
+/// A copy of the data directory, as the binary `of` left it.
 #[derive(Debug, Clone)]
 pub struct Copied {
     plan: PlanId,
@@ -124,28 +127,29 @@ pub struct Host {
     pub number: usize,
     /// The file at the install path.
     pub installed: Option<Digest>,
-    /// It cannot be started.
+    /// The installed file cannot be started.
     pub locked: bool,
-    /// The new file beside the install path.
+    /// The file prepared next to the install path, ready to be swapped in.
     pub aside: Option<Digest>,
     pub staged: BTreeSet<Digest>,
-    /// What arrived as these was something else.
+    /// Releases whose download did not match its digest.
     pub broken: BTreeSet<Digest>,
     pub backups: BTreeSet<Digest>,
-    /// The form of the data, and how many acknowledged writes they hold.
+    /// The format of the data.
     pub form: u8,
+    /// Number of acknowledged writes in the data.
     pub writes: u64,
     pub copies: Vec<Copied>,
     pub data_checks: DataChecks,
     pub process: Option<Process>,
-    /// What `/ready` says to balancers.
+    /// What `/ready` reports to load balancers.
     pub ready: bool,
-    /// What the adapter told the database.
+    /// The adapter has told the database to drain.
     pub drained: bool,
-    /// The supervisor keeps the database running.
+    /// The supervisor restarts the database if it exits.
     pub kept_running: bool,
     pub runs: u64,
-    /// When the database ended with nobody asking for it, and which release it was.
+    /// The time and binary of each unexpected exit.
     pub crashes: Vec<(u64, Digest)>,
 }
 
@@ -179,7 +183,7 @@ impl Host {
         }
     }
 
-    /// The process ends now. Gives how long it lived.
+    /// Ends the process and returns how long it ran.
     pub fn ends(&mut self, now_ms: u64) -> u64 {
         let Some(process) = self.process.take() else {
             return 0;
@@ -190,8 +194,9 @@ impl Host {
         now_ms - process.started_ms
     }
 
-    /// What crashes twice within a minute counts as unhealthy for plans until it has lived for one, also while it
-    /// serves. Its daemon sees a crash a moment later.
+    /// Returns whether the binary crashed twice within a minute. Plans treat it as unhealthy, even
+    /// while it serves, until it has run for a minute. The window has some slack because the daemon
+    /// detects a crash slightly later.
     pub fn is_restless(&self, now_ms: u64) -> bool {
         const LATELY_MS: u64 = 62_000;
         let Some(process) = &self.process else {
@@ -207,7 +212,8 @@ impl Host {
         }
     }
 
-    /// Starts what the install path holds. `None`: there is nothing to start, or it runs already.
+    /// Starts the installed binary. Returns `None` if it is missing or locked, or a process is
+    /// already running.
     pub fn start(&mut self, shelf: &Shelf, now_ms: u64) -> Option<&Process> {
         if self.process.is_some() || self.locked {
             return None;
@@ -232,7 +238,7 @@ impl Host {
         Some(self.process.insert(process))
     }
 
-    /// What is done with the data before a planned start. Gives how many writes are lost by it.
+    /// Copies or restores the data before a planned start. Returns the number of writes lost.
     pub fn ready_data(&mut self, digest: Digest, with: With, copy: Option<&DataCopy>) -> u64 {
         if self.process.is_some() {
             return 0;
@@ -272,7 +278,7 @@ impl Host {
             .is_some_and(|process| process.is_healthy(now_ms))
     }
 
-    /// Its peers hear of it, too.
+    /// Returns whether the database is healthy and visible to its peers.
     pub fn is_heard(&self, now_ms: u64) -> bool {
         let heard = |process: &Process| {
             process.is_healthy(now_ms) && now_ms >= process.started_ms + process.shy_ms()
@@ -280,12 +286,12 @@ impl Host {
         self.process.as_ref().is_some_and(heard)
     }
 
-    /// Takes client traffic: answers, and balancers are told so.
+    /// Returns whether the database takes client traffic: it is healthy, ready and not drained.
     pub fn serves(&self, now_ms: u64) -> bool {
         self.is_healthy(now_ms) && self.ready && !self.drained
     }
 
-    /// Power off: what is in memory is gone, files stay.
+    /// Discards the state in memory. Files survive.
     pub fn power_off(&mut self) {
         self.process = None;
         self.ready = false;

@@ -1,4 +1,5 @@
-//! Somebody who says what only others may say, and somebody who has a password in a URL.
+//! Exercises I23 with a model actor that replays commands under the wrong identity and submits URLs
+//! that contain a secret.
 
 use aegis_updates::access::principal::{Principal, Role};
 use aegis_updates::machine::commands::{ChangeSettings, Command};
@@ -8,7 +9,7 @@ use super::World;
 use super::log::Payload;
 use crate::invariants::i23::{self, SECRET};
 
-/// So many of the newest entries the intruder has read.
+/// The intruder picks from this many of the newest log entries.
 const READ: usize = 12;
 
 impl World {
@@ -19,7 +20,8 @@ impl World {
         }
     }
 
-    /// As an administrator, or as a member that it does not belong to.
+    /// Replays a recent leader or host command as an administrator, or as a member that may not
+    /// send it.
     fn repeat_anothers_word(&mut self) {
         let Some(leader) = self.log.leader.filter(|leader| self.is_awake(*leader)) else {
             return;

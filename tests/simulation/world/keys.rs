@@ -1,4 +1,5 @@
-//! Everybody's key follows from their name, and signs the same text the same way.
+//! Deterministic signing keys for simulated users. A key is derived from the user's name, and
+//! always gives the same signature for the same text.
 
 use aegis_updates::access::replacement::statement;
 use aegis_updates::base::base64::Base64;
@@ -14,7 +15,7 @@ pub fn signature(who: &str, text: &str) -> Base64 {
     pair(who).sign(text.as_bytes()).as_ref().to_vec().into()
 }
 
-/// What is signed to replace an administrator at once.
+/// Returns the statement to sign for replacing an administrator immediately.
 pub fn replacement(state: &State, old: &str, new: &str) -> String {
     let cluster = state.head.cluster.as_ref();
     let cluster = cluster.map_or("", |cluster| &cluster.id);
@@ -22,7 +23,7 @@ pub fn replacement(state: &State, old: &str, new: &str) -> String {
 }
 
 fn pair(who: &str) -> Ed25519KeyPair {
-    // Any 32 bytes are one.
+    // Any 32 bytes are a valid Ed25519 seed.
     Ed25519KeyPair::from_seed_unchecked(Digest::of(who.as_bytes()).as_bytes())
         .unwrap_or_else(|_| unreachable!("it is a key"))
 }

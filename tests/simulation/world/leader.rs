@@ -1,5 +1,5 @@
-//! The leader's loop around `decide`: sees, decides, proposes, ticks, hands over, carries membership changes.
-//! What to decide is not here.
+//! Models the leader's loop around the real `decide`. It builds the cluster view, proposes
+//! decisions and clock ticks, hands off leadership and carries out membership changes.
 
 use std::collections::BTreeMap;
 
@@ -20,11 +20,13 @@ use super::member::{Moment, Ticking};
 use super::{Event, World};
 use crate::invariants::{i11, losses, voters};
 
-/// A proposal that has not come back by then is given up; its effect, if any, shows in the state.
+/// The leader stops waiting for a proposal after this long. If it still commits, the state shows
+/// it.
 const PROPOSAL_TIMEOUT_MS: u64 = 2_000;
 const HANDOFF_TIMEOUT_MS: u64 = 2_000;
 
 impl World {
+    /// Runs one iteration of the loop, if this member believes that it is the leader.
     pub fn lap_leader(&mut self, id: MemberId) {
         let now = self.now;
         let at = self.at(id);
@@ -92,10 +94,12 @@ impl World {
         }
     }
 
-    /// I3's word on a grant: who truly answered this leader lately, without the candidate and the slot holders.
+    /// Checks I3 for a grant (the decision to disrupt a node). The voters that recently responded
+    /// to this leader must form a majority without the candidate and the nodes already being
+    /// updated.
     fn voters_stay(&mut self, id: MemberId, candidate: &NodeName) {
         let state = &self.member(id).state;
-        // There all databases stop together, and the daemons stay.
+        // A hard fork stops all databases together, while the daemons keep running.
         if state.live_plans().any(|plan| plan.strategy.hard_fork) {
             return;
         }
@@ -113,7 +117,8 @@ impl World {
         }
     }
 
-    /// Proposes what this member itself decided; sometimes it is held up between deciding and appending.
+    /// Proposes one of the leader's own decisions. In the fault phase, the append is sometimes
+    /// delayed.
     fn decided(&mut self, id: MemberId, command: Command) {
         let late = self.faulty() && self.random.percent(4);
         let now = self.now;
@@ -124,7 +129,7 @@ impl World {
         if late {
             let term = lead.term;
             self.coverage.decisions_late += 1;
-            // Not in flight while it hangs: the next lap may decide the same again.
+            // A delayed decision is not in flight, so the next step may make it again.
             let delay = self.random.between(300, 4_000);
             self.at_time(
                 now + delay,
@@ -144,7 +149,7 @@ impl World {
         }
     }
 
-    /// A held-up decision is appended after all, in its own term only.
+    /// Appends a delayed decision, if the member still leads the term in which it was made.
     pub fn append_late(&mut self, id: MemberId, term: u64, command: Command) {
         if self
             .member(id)
@@ -156,7 +161,7 @@ impl World {
         }
     }
 
-    /// What this leader's evidence and replication say now.
+    /// Builds the input to `decide` from this leader's health samples and replication state.
     pub fn view(&self, id: MemberId) -> ClusterView {
         let member = self.member(id);
         let Some(lead) = &member.lead else {
@@ -191,7 +196,7 @@ impl World {
         }
     }
 
-    /// The gates of a permit at this moment, as this leader sees them.
+    /// Runs the safety checks for a permit request against this leader's current view.
     pub fn judge_permit(
         &mut self,
         id: MemberId,
@@ -207,7 +212,7 @@ impl World {
         judged.map_err(|refusal| format!("{refusal:?}"))
     }
 
-    /// The leader's own look at the database of a host it does not hear.
+    /// Probes the databases of hosts that have stopped sending health samples.
     fn probe_silent(&mut self, id: MemberId) {
         let now = self.now;
         let names: Vec<(NodeName, MemberId)> = self
@@ -239,8 +244,10 @@ impl World {
         }
     }
 
-    /// A tick is reckoned from when it was due: what is late already is told by the tick itself, how long its
-    /// commit took by the next, and neither twice.
+    /// Proposes a clock tick if one is due.
+    ///
+    /// Delay is measured from the due time. A tick reports how late it was proposed, and the next
+    /// tick reports how long it took to commit. No delay is reported twice.
     fn tick(&mut self, id: MemberId) {
         let now = self.now;
         let runs = self.member(id).state.waits_for_run();
@@ -290,6 +297,7 @@ impl World {
         );
     }
 
+    /// Completes a leadership handoff, unless a fault prevents it.
     pub fn transfer(&mut self, from: MemberId, to: MemberId) {
         let leads = self.log.leader == Some(from)
             && self
@@ -306,7 +314,7 @@ impl World {
         }
     }
 
-    /// True while a handoff is under way. One that did not happen in time is recorded as failed.
+    /// Returns true while a handoff is in progress. Proposes `FailHandoff` if it has timed out.
     fn hand_over(&mut self, id: MemberId) -> bool {
         let now = self.now;
         let Some(lead) = self.member_mut(id).lead.as_mut() else {
@@ -330,7 +338,7 @@ impl World {
         false
     }
 
-    /// Carries an announced removal through: a new configuration, then the closing word.
+    /// Carries out a pending removal: appends the new membership, then proposes `CloseMembership`.
     fn change_membership(&mut self, id: MemberId) {
         let member = self.member(id);
         let membership = &member.state.head.membership;
@@ -376,7 +384,8 @@ impl World {
     }
 }
 
-/// As the control loop computes it: the boot clock within a boot, the time since it began across boots.
+/// Returns the time between two moments as `control` computes it: by the boot clock within one
+/// boot, or the time since boot after a reboot.
 pub fn idle_ms(appended: Moment, now: Moment) -> u64 {
     if appended.boot == now.boot {
         return now.boot_ms.saturating_sub(appended.boot_ms);

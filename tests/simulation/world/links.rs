@@ -1,4 +1,4 @@
-//! Which messages pass between which hosts. One-way cuts are possible.
+//! The model network: which hosts can send messages to which. A link can be cut in one direction.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +18,7 @@ impl Links {
         self.cut.insert((from, to));
     }
 
-    /// Cuts all between two sides, both ways.
+    /// Cuts every link between `side` and the other members, in both directions.
     pub fn split(&mut self, all: &[MemberId], side: &BTreeSet<MemberId>) {
         for from in all {
             for to in all {

@@ -1,5 +1,5 @@
-//! A model of Raft as seen from above: one committed log, terms, one leader a term, entries that a leader
-//! appended and that may or may not survive it. Knows nothing of what the entries mean.
+//! An abstract model of Raft: one committed log, one leader per term, and uncommitted entries that
+//! may be lost when the leader changes. It does not interpret commands.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ use crate::random::Random;
 
 #[derive(Debug, Clone)]
 pub enum Payload {
-    /// The empty entry with which consensus opens a term.
+    /// The empty entry that Raft appends at the start of a term.
     Blank,
     Membership {
         voters: Vec<MemberId>,
@@ -27,11 +27,11 @@ pub struct Entry {
     pub leader: MemberId,
     pub appended_ms: u64,
     pub payload: Payload,
-    /// Who waits for its result, and under which number.
+    /// Identifies the proposal to the member that waits for its result.
     pub ticket: Option<Ticket>,
 }
 
-/// A proposer's own name for a proposal, so that it learns what came of it.
+/// A proposal ID, with which the proposer recognizes its entry when it is applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Ticket {
     pub member: MemberId,
@@ -45,15 +45,15 @@ struct Pending {
 
 pub struct Log {
     pub term: u64,
-    /// The member that leads `term`, whether it is alive or not.
+    /// The leader of `term`, even if it is down.
     pub leader: Option<MemberId>,
-    /// The last time a majority of the configured voters answered that leader.
+    /// When a majority of the voters last responded to that leader.
     pub acknowledged_ms: u64,
     pub voters: BTreeSet<MemberId>,
     pub members: BTreeSet<MemberId>,
     committed: Vec<Entry>,
     pending: Vec<Pending>,
-    /// How much of the committed log each member holds.
+    /// Number of committed entries that each member has stored.
     held: BTreeMap<MemberId, usize>,
 }
 
@@ -75,7 +75,7 @@ impl Log {
         self.committed.len()
     }
 
-    /// The entry at a position counted from zero; its log index is one more.
+    /// Returns the committed entry at a zero-based offset. Its log index is `at + 1`.
     pub fn entry(&self, at: usize) -> (Position, &Entry) {
         let entry = &self.committed[at];
         let position = Position {
@@ -95,12 +95,13 @@ impl Log {
         *held = (*held).max(up_to);
     }
 
-    /// Appended at the leader; committed no earlier than `ready_ms`, and perhaps never.
+    /// Appends an entry on the leader. It commits no earlier than `ready_ms`, and possibly never.
     pub fn append(&mut self, entry: Entry, ready_ms: u64) {
         self.pending.push(Pending { entry, ready_ms });
     }
 
-    /// Commits what is ready, if the leader reaches `reached`. Those hold it who are in a majority with it.
+    /// Commits the entries that are ready, if `reached` is a quorum, and returns their number. The
+    /// leader and a random set of members that includes a majority store them.
     pub fn advance(&mut self, reached: &[MemberId], now_ms: u64, random: &mut Random) -> usize {
         let Some(leader) = self.leader else { return 0 };
         if !self.has_quorum(reached) {
@@ -150,14 +151,16 @@ impl Log {
         voters >= majority(self.voters.len())
     }
 
-    /// May be elected by `reached`: holds all that was committed, and they are a majority.
+    /// Returns whether `reached` can elect the candidate: it is a voter with every committed entry,
+    /// and they form a majority.
     pub fn may_lead(&self, candidate: MemberId, reached: &[MemberId]) -> bool {
         self.voters.contains(&candidate)
             && self.held.get(&candidate).copied().unwrap_or(0) >= self.committed.len()
             && self.has_quorum(reached)
     }
 
-    /// A new term. What the old leader appended survives as far as the new one's log had it.
+    /// Starts a new term. A random prefix of the uncommitted entries survives, as if the new leader
+    /// had received it. Returns the lost entries.
     pub fn elect(&mut self, leader: MemberId, now_ms: u64, random: &mut Random) -> Vec<Entry> {
         let had = random.between(0, self.pending.len() as u64) as usize;
         let lost = self

@@ -1,5 +1,6 @@
-//! One member: its daemon, its clocks, its own copy of the state, and what it knows while it believes it
-//! leads. Its machine is in `host`, its agent in `agent`.
+//! Models one Raft member: its daemon, its clocks, its copy of the cluster state, and what it
+//! tracks while it believes that it is the leader. Its machine is modelled in `host` and its agent
+//! in `agent`.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +16,7 @@ use super::host::Host;
 use super::log::Ticket;
 use crate::invariants::losses::Word;
 
-/// Where virtual wall time begins: some day in 2026, so that a jump of ten years back is possible.
+/// The start of virtual wall time. It is a date in 2026, so that clocks can jump back ten years.
 pub const WALL_START_MS: u64 = 1_780_000_000_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,7 +26,7 @@ pub enum Daemon {
     Frozen { until_ms: u64 },
 }
 
-/// A host's clocks when something was written down.
+/// A reading of a host's boot counter and boot clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Moment {
     pub boot: u64,
@@ -36,79 +37,83 @@ pub struct Member {
     pub id: MemberId,
     pub name: NodeName,
     pub daemon: Daemon,
-    /// Power: `Some(when it comes back)`, at `u64::MAX` never.
+    /// When power returns, if the host is off. `u64::MAX` means that it is permanently lost.
     pub off_until_ms: Option<u64>,
     pub boot: u64,
     pub booted_ms: u64,
     pub wall_offset_ms: i64,
-    /// What it was before, and until when.
+    /// Earlier clock offsets, as (time of the jump, offset before it).
     pub wall_jumps: Vec<(u64, i64)>,
     pub state: State,
-    /// How many entries of the log `state` includes.
+    /// Number of log entries applied to `state`.
     pub applied: usize,
     /// When it applied its newest entry.
     pub applied_ms: u64,
     /// When it applied or stamped its newest entry, whichever was later.
     pub stamped_ms: u64,
-    /// When it got the newest entry that somebody proposed.
+    /// When it received the newest proposed entry.
     pub appended: Option<Moment>,
-    /// When it got the newest term's empty entry since then, and the one before.
+    /// When it received the last two blank entries (new terms) since that entry.
     pub elected: Option<Moment>,
     pub elected_before: Option<Moment>,
-    /// Applies late until then.
+    /// As a follower, it applies no entries until this time.
     pub lags_until_ms: u64,
     pub lead: Option<Lead>,
     pub removed: bool,
     pub host: Host,
     pub agent: Agent,
     pub cache: Cache,
+    /// Number of proposal IDs issued.
     pub tickets: u64,
-    /// Crashes of the database in a row, for the parent's backoff.
+    /// Consecutive database crashes, for the supervisor's backoff.
     pub crash_restarts: u32,
 }
 
-/// What a member holds while it believes it leads a term.
+/// The in-memory state of a member that believes it is the leader.
 pub struct Lead {
     pub term: u64,
     pub since_ms: u64,
-    /// When a majority of the voters last answered it.
+    /// When a majority of the voters last responded.
     pub acknowledged_ms: u64,
     pub known: BTreeMap<NodeName, Known>,
-    /// Its own decisions that have not come back.
+    /// Its proposed decisions that it has not applied yet, with the time of each proposal.
     pub in_flight: BTreeMap<Ticket, u64>,
     pub tick: Option<Ticking>,
-    /// `None` until the term is open: what was before is not this leader's to tell.
+    /// `None` until the term is open, because this leader must not report earlier delays.
     pub tick_due_ms: Option<u64>,
-    /// What the next tick has to tell of the last one.
+    /// The delay of the previous tick, which the next tick must report.
     pub untold_ms: u64,
+    /// The target and start time of a leadership handoff in progress.
     pub handing_to: Option<(MemberId, u64)>,
-    /// When each member last answered.
+    /// When each member last responded.
     pub answered: BTreeMap<MemberId, u64>,
-    /// What each member's wall clock showed as it sent its newest sample, and when that arrived.
+    /// For each member, when its newest sample arrived and the wall time in that sample.
     pub clocks: BTreeMap<MemberId, (u64, u64)>,
 }
 
-/// The one tick in flight: when it was due, and how late it said it was.
+/// The tick in flight, with its due time and the delay that it reported.
 pub struct Ticking {
     pub ticket: Ticket,
     pub due_ms: u64,
     pub told_ms: u64,
 }
 
+/// What a leader knows about one host from its health samples and from direct probes.
 #[derive(Default)]
 pub struct Known {
     pub newest: Option<(u64, Sample)>,
-    /// How far its member had applied by then.
+    /// The member's applied index in the newest sample.
     pub applied: Option<u64>,
     pub unhealthy_since_ms: Option<u64>,
-    /// When it was last called healthy, by its host or by a probe.
+    /// When a sample or a probe last reported the database healthy.
     pub healthy_ms: Option<u64>,
     pub probed: Option<(u64, bool)>,
     pub served_ms: Option<u64>,
 }
 
 impl Member {
-    /// Runs code now: its daemon is up and its machine has power.
+    /// Returns whether the daemon is running: it is not down, frozen or removed, and the host has
+    /// power.
     pub fn is_awake(&self) -> bool {
         self.daemon == Daemon::Up && self.off_until_ms.is_none() && !self.removed
     }
@@ -121,7 +126,7 @@ impl Member {
         now_ms - self.booted_ms + 1_000
     }
 
-    /// What a right clock shows.
+    /// Returns the time on a correct wall clock.
     pub const fn true_wall_ms(now_ms: u64) -> u64 {
         WALL_START_MS + now_ms
     }
@@ -170,7 +175,7 @@ impl Lead {
         known.newest = Some((now_ms, sample));
     }
 
-    /// What was truly heard of one host's database.
+    /// Summarizes the health information received about one database, for the invariant checks.
     pub fn word(&self, name: &NodeName, now_ms: u64) -> Word {
         let nothing = Known::default();
         let known = self.known.get(name).unwrap_or(&nothing);
@@ -192,7 +197,7 @@ impl Lead {
         }
     }
 
-    /// What decisions see of one host.
+    /// Builds the view of one host that `decide` receives.
     pub fn host(&self, name: &NodeName, now_ms: u64) -> HostView {
         let nothing = Known::default();
         let known = self.known.get(name).unwrap_or(&nothing);

@@ -1,5 +1,14 @@
-//! The world of one seed: members on a model log, hosts, clocks, a queue of events. What is tested is real:
-//! `apply`, `decide`, `permit::may`, `advance`; everything here is the world around them.
+//! The simulated world of one seed: members on a model Raft log, hosts, clocks and an event queue
+//! in virtual time.
+//!
+//! The code under test is real: `apply`, `decide`, `permit::may` and `advance`. This module models
+//! everything around it. `log` and `consensus` replace Raft, `leader` and `agent` replace the
+//! daemon's loops, and `host`, `database` and `effects` replace the machine. Other modules act as
+//! operators and clients.
+//!
+//! A run starts with a fault phase, in which faults and operator commands occur at random. After it
+//! the cluster must settle within `SETTLE_TIMEOUT_MS` (I11). Invariants are checked by the oracle
+//! for committed entries, and against `GroundTruth` for events on hosts.
 
 pub mod agent;
 pub mod host;
@@ -50,6 +59,7 @@ use log::{Entry, Log};
 use member::{Daemon, Member};
 use truth::Truth;
 
+/// Something that happens at a scheduled virtual time. See `World::handle`.
 pub enum Event {
     Raft,
     Lap(MemberId),
@@ -104,16 +114,20 @@ pub enum Event {
     FallIll(MemberId),
 }
 
+/// A queued event. Events with the same time run in the order in which they were scheduled.
 struct Scheduled {
     at_ms: u64,
     number: u64,
     event: Event,
 }
 
+/// The complete state of one simulated run.
 pub struct World {
+    /// Virtual time in milliseconds.
     pub now: u64,
     pub random: Random,
-    /// Of colleagues and hooks: where a seed has none, they move nothing else.
+    /// A separate random stream for optional actors and hooks, so that their draws do not affect
+    /// the rest of a seed.
     pub chance: Random,
     pub setting: Setting,
     pub log: Log,
@@ -123,22 +137,25 @@ pub struct World {
     pub oracle: Oracle,
     pub coverage: Coverage,
     pub trace: Trace,
-    /// Why the leader did nothing at its last lap.
+    /// What the leader was waiting for at its last step.
     pub waits: Vec<Wait>,
     pub slow_until_ms: u64,
     pub slow_disk_until_ms: u64,
     pub origin_down_until_ms: u64,
+    /// Results of effects that have been applied but not yet reported, by member, effect ID and
+    /// daemon incarnation.
     pub results: BTreeMap<(MemberId, u64, u64), Result<Gave, Failure>>,
-    /// The revision and the basis on which a plan is to be executed.
+    /// The revision and precondition digest from each plan's preview, to be used when it is
+    /// executed.
     previewed: BTreeMap<PlanId, (u64, Digest)>,
     queue: BinaryHeap<Reverse<Scheduled>>,
     scheduled: u64,
 }
 
-/// How long after the faults everything must have come to rest: staging, every node there and back, each within
-/// its deadlines, and the two plan deadlines of the short strategy on top.
+/// How long the cluster may take to settle after the fault phase. It covers staging, updating and
+/// rolling back every node within its deadlines, plus the strategy's two plan deadlines.
 pub const BOUND_MS: u64 = 700_000;
-/// At rest for so long is at rest.
+/// The cluster counts as settled after staying so for this long.
 const REST_MS: u64 = 5_000;
 
 impl World {
@@ -177,12 +194,13 @@ impl World {
         }));
     }
 
-    /// Runs until everything rests after the faults, the bound is over, or an invariant is broken.
+    /// Runs until the cluster settles after the fault phase, the timeout expires or an invariant is
+    /// violated.
     pub fn run(&mut self) {
         self.run_to_rest(self.setting.faults_end_ms + BOUND_MS);
     }
 
-    /// The same, after somebody did something.
+    /// Like `run`, but counts the timeout from now. Use it after submitting a command.
     pub fn rest(&mut self) {
         self.run_to_rest(self.now + BOUND_MS);
     }
@@ -216,7 +234,7 @@ impl World {
         }
     }
 
-    /// Runs until something is so; false when it was not so within the time, or an invariant is broken.
+    /// Runs until the condition holds. Returns false on a timeout or an invariant violation.
     pub fn run_until(&mut self, within_ms: u64, so: impl Fn(&Self) -> bool) -> bool {
         let limit = self.now + within_ms;
         while !so(self) {
@@ -299,7 +317,7 @@ impl World {
         }
     }
 
-    /// What a frozen daemon would do happens when it wakes.
+    /// If the event belongs to a frozen daemon, returns the time after the thaw at which to run it.
     fn put_off(&self, event: &Event) -> Option<u64> {
         let (Event::Lap(id)
         | Event::HealthProbe(id)
@@ -317,6 +335,7 @@ impl World {
         }
     }
 
+    /// Passes a committed entry to the oracle and acts on what it found.
     fn oracle_sees(&mut self, position: Position, entry: &Entry) {
         self.coverage.entries += 1;
         let refused = self.oracle.sees(
@@ -342,7 +361,8 @@ impl World {
         }
     }
 
-    /// I11's word on a rollback that ended by its deadline in the quiet phase.
+    /// Checks I11: a rollback must not run into its deadline long after the faults ended, unless
+    /// something still blocks it.
     fn plan_ended(&mut self, plan: PlanId) {
         let quiet =
             self.now > self.setting.faults_end_ms + self.setting.strategy.rollback_deadline.0;
@@ -353,9 +373,9 @@ impl World {
         let state = &self.oracle.state;
         let found = state.plans.get(&plan);
         let detail = found.and_then(|plan| plan.detail.clone());
-        // An operator skipped a node that is down: it is theirs to mend, and the rest waits for it.
+        // A skipped node that is down is the operator's to repair, and the other nodes wait for it.
         let skipped = found.is_some_and(|plan| i11::skipped_is_out(state, plan));
-        // What ran before the plan may be no better than what it brought: nobody can be spared then.
+        // The previous release may be bad too. Then no node can safely be taken down.
         let sound = self.members.iter().all(|member| {
             let process = member.host.process.as_ref();
             member.removed || process.is_some_and(|process| process.stays())
@@ -366,7 +386,8 @@ impl World {
         }
     }
 
-    /// A restarted daemon loads what its store holds: the rows of its own state.
+    /// Reloads a member's state from its serialized rows, as a restarted daemon does, and checks
+    /// that it is unchanged (I14).
     pub fn restore_image(&mut self, id: MemberId) {
         let at = self.at(id);
         let before = &self.members[at].state;
@@ -380,7 +401,8 @@ impl World {
         }
     }
 
-    /// True where the phase of faults lets a daemon die between two actions.
+    /// Occasionally crashes the daemon between two actions during the fault phase. Returns true if
+    /// it did.
     fn crashes_here(&mut self, id: MemberId) -> bool {
         let dies = self.faulty()
             && self.setting.fault_rate > 0
@@ -397,7 +419,7 @@ impl World {
         dies
     }
 
-    /// In the phase of faults.
+    /// Returns whether random faults are enabled and the fault phase has not ended.
     pub fn faulty(&self) -> bool {
         self.now < self.setting.faults_end_ms && self.setting.fault_rate > 0
     }
@@ -419,6 +441,7 @@ impl World {
         self.member(id).is_awake()
     }
 
+    /// Returns the members that have not been removed from the cluster.
     pub fn present(&self) -> Vec<MemberId> {
         self.members
             .iter()

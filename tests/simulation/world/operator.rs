@@ -1,4 +1,5 @@
-//! A person at the keyboard: starts the plans, and now and then steers. Sees what a status page shows.
+//! Models an operator who creates and executes plans, and sometimes intervenes in them, during the
+//! fault phase. The operator acts on what a status page would show.
 
 use aegis_updates::access::principal::{Principal, Role};
 use aegis_updates::base::digest::Digest;
@@ -97,6 +98,7 @@ impl World {
         }
     }
 
+    /// Issues a random command for an active plan.
     fn steer(&mut self, plan: &Plan) {
         let id = plan.id;
         if let Status::Paused { of, quorum_lost } = plan.status {
@@ -134,7 +136,7 @@ impl World {
             0..=9 => self.says("pause", Command::PausePlan(PausePlan { plan: id })),
             10..=10 => self.says("cancel", Command::CancelPlan(CancelPlan { plan: id })),
             11..=12 => {
-                // Once more time, and once as before.
+                // Alternate between a longer deadline and the original one.
                 let mut deadlines = self.setting.strategy.deadlines.clone();
                 deadlines.verify.0 += 2_000 * (self.now % 2);
                 self.edit(plan, deadlines);
@@ -156,7 +158,7 @@ impl World {
             61 => self.condemn(plan),
             62..=69 => {
                 if let Some(node) = plan.nodes.keys().next().cloned() {
-                    // Whoever works there may also need longer.
+                    // Half of the time, extend the drain instead of ending it.
                     let after_ms = 20_000 * (self.now % 2);
                     let undrain = UndrainNode { node, after_ms };
                     self.says("undrain", Command::UndrainNode(undrain));
@@ -166,7 +168,8 @@ impl World {
         }
     }
 
-    /// Every second time its release is fetched elsewhere, too, and now and then somebody tries another file.
+    /// Edits a plan's deadlines. Half of the edits also change the release URL, and some of those
+    /// try to change the digest.
     fn edit(&mut self, plan: &Plan, deadlines: Deadlines) {
         let moved = plan.release.as_ref().filter(|_| self.now % 4 < 2);
         let source = moved.map(|release| Source {
@@ -186,7 +189,7 @@ impl World {
         self.says(what, Command::EditPlan(edit));
     }
 
-    /// All databases restart, or one leaves the balancer for a while.
+    /// Creates a plan that restarts all databases, or one that drains a node for a while.
     fn work_on_hosts(&mut self) {
         let drained = match self.random.percent(50) {
             true => self.random.pick(&self.present()).copied(),
@@ -210,7 +213,7 @@ impl World {
         self.says(what, Command::CreatePlan(spec));
     }
 
-    /// Of a release that is being rolled somebody says that it must not be.
+    /// Quarantines the release that the plan is rolling out.
     fn condemn(&mut self, plan: &Plan) {
         if let Some(release) = &plan.release {
             let (sha256, version) = (release.sha256, release.version.to_string());
@@ -219,8 +222,9 @@ impl World {
         }
     }
 
-    /// A plan of kind rollback is seldom; what can go wrong in it is not left to chance alone: a member that never
-    /// sees it, or a database that falls ill once it is back.
+    /// Sometimes injects a fault aimed at a rollback plan, because those plans are too rare for
+    /// random faults to cover. Either a member lags so that it never sees the plan, or a database
+    /// becomes unhealthy after it is rolled back.
     fn trouble_for_the_way_back(&mut self) {
         if !self.faulty() || !self.random.percent(30) {
             return;
@@ -275,7 +279,7 @@ impl World {
             .find(|(_, node)| stuck(&node.status))
             .map(|(name, _)| name.clone());
         if let Some(node) = found {
-            // A second thought, while the node is still to begin.
+            // Sometimes request a rollback before the retried node has started.
             if self.random.percent(20) {
                 let gap = self.random.between(1, 300);
                 self.at_time(self.now + gap, Event::TurnBack(plan.id));
@@ -290,7 +294,7 @@ impl World {
         }
     }
 
-    /// Any node, or one that failed.
+    /// Skips a random node, or a random failed node if `failed_only` is set.
     fn skip(&mut self, plan: &Plan, failed_only: bool) {
         let failed = |status: &progress::Status| {
             matches!(
@@ -315,7 +319,8 @@ impl World {
         }
     }
 
-    /// For a node whose host is off for good the operator may say so; else only the safe form.
+    /// Tries to release a random node's slot (its share of the disruption budget). The operator
+    /// declares the host off only if it is permanently lost.
     fn release_slots(&mut self) {
         let held: Vec<(NodeName, MemberId)> = self
             .oracle
@@ -339,7 +344,7 @@ impl World {
         }
     }
 
-    /// Removes a node whose host is off for good, where enough others stay.
+    /// Removes a node whose host is permanently lost, if enough members remain.
     fn tidy_members(&mut self) {
         let gone = self
             .members
@@ -369,7 +374,8 @@ impl World {
             .is_some_and(|(at, _)| self.now - at <= RECONNECT_GRACE.0)
     }
 
-    /// Whatever member it reaches carries it to the leader.
+    /// Submits a command as the operator, as if any member had forwarded it to the leader. `what`
+    /// labels it in the trace and the coverage. The command is dropped if no leader is available.
     pub fn says(&mut self, what: &'static str, command: Command) {
         self.says_as("operator", Role::Operator, what, command);
     }

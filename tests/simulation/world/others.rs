@@ -1,5 +1,8 @@
-//! Other people than the operator: whoever signs releases, and who must approve plans. Their chance is their own, so
-//! that seeds from before there were any play as they did until one of them acts.
+//! Models background activity: a release publisher, an approver, a second team, journal pruning,
+//! and the members' part in state snapshots.
+//!
+//! These actors seed their own generators from the current time. They therefore do not affect a
+//! seed's other random draws until one of them acts.
 
 use std::collections::BTreeSet;
 
@@ -74,7 +77,8 @@ impl World {
         }
     }
 
-    /// Of a cluster that two teams share, each rolls its own nodes, also while the other does.
+    /// Sometimes returns a command from a second team that shares the cluster. Each team updates
+    /// its own nodes, possibly at the same time.
     fn second_team(&self) -> Option<Command> {
         let mut chance = Random::new(self.now + 1);
         let state = &self.oracle.state;
@@ -96,7 +100,7 @@ impl World {
         let free = state.nodes.keys().filter(|name| !others.contains(name));
         let free: BTreeSet<NodeName> = free.cloned().collect();
         let nodes = match others.is_empty() {
-            // The others are for whoever comes next.
+            // Leave the other half for the next plan.
             true => free.into_iter().take(state.nodes.len() / 2).collect(),
             false if free.is_empty() => return None,
             false => free,
@@ -105,7 +109,7 @@ impl World {
             release: Some(self.setting.asked[0].clone()),
             drain_ms: None,
             nodes: Some(nodes),
-            // One team may be more careful than the other.
+            // The teams may use different disruption budgets.
             strategy: Strategy {
                 max_unavailable: chance.between(1, strategy.max_unavailable.into()) as u32,
                 ..strategy.clone()
@@ -114,7 +118,7 @@ impl World {
         }))
     }
 
-    /// Carried to whoever leads, as a member's own word.
+    /// Submits a member's approval of a state snapshot to the current leader.
     pub fn approve_snapshot(&mut self, id: MemberId, snapshot: SnapshotId, found: Digest) {
         let Some(leader) = self.log.leader.filter(|leader| self.is_awake(*leader)) else {
             return;
@@ -129,7 +133,8 @@ impl World {
         self.append(leader, Principal::Member { member: id }, None, command);
     }
 
-    /// Where a snapshot waits for it. It takes a few entries, and fails while the database is ill.
+    /// Reports a database backup if a state snapshot is waiting for one. The backup takes a few log
+    /// entries, and fails while the database is unhealthy.
     pub fn back_up_database(&mut self, id: MemberId) {
         let member = self.member(id);
         let node = member.name.clone();
@@ -159,7 +164,7 @@ impl World {
         }
     }
 
-    /// By an export that ends with the newest snapshot.
+    /// Prunes the journal as if it had been exported up to the newest state snapshot.
     fn prune(&mut self) {
         let taken = self.oracle.state.snapshots.values().rev();
         let mut chains = taken.filter_map(|snapshot| match snapshot.status {
@@ -188,7 +193,7 @@ impl World {
         self.says("trust a repository", command);
     }
 
-    /// A mirror that is behind, or a colleague with yesterday's copy.
+    /// Submits outdated repository metadata, as from a lagging mirror or an old local copy.
     fn show(&mut self, version: u64) {
         let metadata = Metadata {
             versions: signed(version),

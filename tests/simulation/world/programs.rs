@@ -1,4 +1,5 @@
-//! What a host's own file has run: the plan's hooks around the stop, and the checks after the soak.
+//! Models the commands configured on a host: the plan's hooks, which run before and after the
+//! restart, and the checks that run after the soak.
 
 use aegis_updates::agent::machine::{Failure, FailureKind, Gave};
 use aegis_updates::base::ids::{MemberId, NodeName};
@@ -8,7 +9,7 @@ use super::World;
 use crate::invariants::programs::{self, OBJECTION, Verdict};
 
 impl World {
-    /// After the database was drained.
+    /// Runs the hooks that follow the drain. They occasionally fail during the fault phase.
     pub fn hooks_before(&mut self, id: MemberId, hooks: &[NodeName]) -> Result<Gave, Failure> {
         self.runs_hooks(id, hooks);
         let fails = !hooks.is_empty() && self.faulty() && self.chance.percent(4);
@@ -22,7 +23,8 @@ impl World {
         Err(Failure::new(FailureKind::Lasting, "its hook failed"))
     }
 
-    /// At times nobody can tell, or a number is too high: for a moment, or on one host for long.
+    /// Runs the post-soak checks. They may fail or give no result, either once or for a long period
+    /// on one host.
     pub fn check(&mut self, id: MemberId, hooks: &[NodeName]) -> Result<Gave, Failure> {
         self.runs_hooks(id, hooks);
         let objects = self.faulty() && self.random.percent(20);
@@ -47,6 +49,7 @@ impl World {
         Err(Failure::new(kind, OBJECTION))
     }
 
+    /// Checks that the host runs the hooks that the plan and its direction require.
     fn runs_hooks(&mut self, id: MemberId, hooks: &[NodeName]) {
         let Some(work) = &self.member(id).agent.disk.work else {
             return;

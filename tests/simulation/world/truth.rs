@@ -1,5 +1,8 @@
-//! What really happened, in virtual real time, seen by nobody in the world: which database served when, who
-//! stopped it, which act ran. The invariants that the log cannot judge rest on it.
+//! Records what actually happened on each host, in virtual time: when its database served, what
+//! stopped it and which effects ran. The code under test cannot see this. It supports the
+//! invariants that cannot be checked from the log.
+//!
+//! A generation is the per-node counter that identifies one instruction from the leader.
 
 use std::collections::BTreeMap;
 
@@ -13,56 +16,65 @@ use aegis_updates_testbed::rules::{i07, i08};
 use super::member::Member;
 use crate::invariants::programs::{self, Verdict};
 
+/// The true history of one host.
 #[derive(Debug, Clone, Default)]
 pub struct Seen {
-    /// At the host's last look its database was healthy.
+    /// The database was healthy at the host's last probe.
     pub healthy_at_last_look: bool,
-    /// And it was at the last look before the act that now runs was begun: that one the act rests on.
+    /// The database was healthy at the last probe before the current effect started, which is the
+    /// probe that the effect relies on.
     pub healthy_when_told: bool,
-    /// Its daemon took it from traffic, and it has not served since.
+    /// The daemon took the database out of rotation, and it has not served since.
     pub down_by_plan: bool,
     down_since_ms: u64,
-    /// When its database was last stopped by us, and when its peers last heard it.
+    /// When the daemon last stopped the database.
     pub stopped_ms: u64,
+    /// When its peers last saw the database.
     pub heard_ms: u64,
-    /// When it last took clients.
+    /// When the database last served clients.
     pub served_ms: u64,
-    /// Since when it could know that its drain is over.
+    /// Since when the host could have known that its drain expired.
     pub overdue_ms: Option<u64>,
-    /// What its checks said last, and of which generation.
+    /// The generation and verdict of the last post-soak checks.
     pub checked: Option<(Generation, Verdict)>,
-    /// In this generation a hook failed, and its database has looked healthy ever since.
+    /// The generation in which a hook failed, if every probe since then was healthy.
     pub hook_failed: Option<Generation>,
-    /// When it last asked for leave to restart its database, and when clients last came back.
+    /// When the host last requested a restart permit.
     pub asked_ms: u64,
+    /// When the host last returned to rotation.
     pub ready_ms: u64,
-    /// The newest generation that it answered.
+    /// The newest generation whose result the host has reported.
     pub answered: Generation,
-    /// The newest of which it knew the answer, and for how long that was to serve before. Somebody may ask for more time
-    /// before anybody hears the answer.
+    /// The newest generation whose result the host has persisted.
     decided: Generation,
+    /// The soak time in force when that result was persisted. An operator may extend it before the
+    /// result is reported.
     pub soak: Millis,
-    /// Every start by us: when, and of what.
+    /// The time and binary of every database start.
     pub starts: Vec<(u64, Digest)>,
     pub newest_acting: Generation,
     pub swaps: BTreeMap<(Generation, Digest), u32>,
     pub stops: BTreeMap<Generation, u32>,
 }
 
+/// The true history of all hosts, and the violations found in it.
 #[derive(Debug, Default)]
 pub struct Truth {
     pub hosts: BTreeMap<MemberId, Seen>,
-    /// Those down by plan when the most ever were.
+    /// The largest set of hosts that plans had down at the same time.
     pub down_most: Vec<MemberId>,
+    /// Violations that the oracle has not collected yet, as (invariant, detail).
     pub wrong: Vec<(&'static str, String)>,
-    /// When the voters last had a quorum, and for how long they had none, and until when.
+    /// When the voters last had a quorum.
     quorum_ms: u64,
+    /// Periods without a quorum, as (duration, end time).
     gaps: Vec<(u64, u64)>,
 }
 
-/// Two beats further apart than this had no quorum between them.
+/// A longer gap between two consensus steps with a quorum counts as a quorum loss.
 const BEAT_MAX_MS: u64 = 150;
-/// A loss is judged by the next entries, a few ticks later at most.
+/// How long a quorum loss counts as recent. The state machine reacts to it in the next entries, at
+/// most a few ticks later.
 const LATELY_MS: u64 = 10_000;
 
 impl Truth {
@@ -70,7 +82,8 @@ impl Truth {
         self.hosts.entry(id).or_default()
     }
 
-    /// The voters have a quorum now. Gives the longest time without one that ended lately.
+    /// Records that the voters have a quorum now. Returns the longest recently ended period without
+    /// one.
     pub fn quorum(&mut self, now_ms: u64) -> u64 {
         if now_ms - self.quorum_ms > BEAT_MAX_MS {
             self.gaps.push((now_ms - self.quorum_ms, now_ms));
@@ -89,17 +102,18 @@ impl Truth {
         host.hook_failed.take_if(|_| !healthy);
     }
 
-    /// When this host's database was last stopped by us, and when its peers last heard it.
+    /// Returns when the daemon last stopped this host's database, and when its peers last saw it.
     pub fn stopped_and_heard_ms(&self, id: MemberId) -> (u64, u64) {
         let seen = self.hosts.get(&id);
         seen.map_or((0, 0), |seen| (seen.stopped_ms, seen.heard_ms))
     }
 
-    /// A daemon changed whether its database takes traffic.
+    /// Records that a daemon changed its host's readiness.
     pub fn traffic(&mut self, id: MemberId, members: &[Member], now_ms: u64, away: bool) {
         let member = members.iter().find(|member| member.id == id);
         let work = member.and_then(|member| member.agent.disk.work.as_ref());
-        // What has ended is told later where nobody heard it before the host went down.
+        // If the host went down before its result was delivered, it reports finished work later.
+        // Becoming ready then does not start a new soak.
         let has_ended = work.is_some_and(|work| work.is_answered());
         let host = self.host(id);
         if !away && !has_ended {
@@ -109,6 +123,7 @@ impl Truth {
         self.turned(id, members, now_ms, (away, served));
     }
 
+    /// Records a newly persisted result, and checks it against the verdict of the post-soak checks.
     pub fn decided(&mut self, id: MemberId, work: &Work) {
         let (host, intent) = (self.host(id), &work.intent);
         if std::mem::replace(&mut host.decided, intent.generation) == intent.generation {
@@ -126,7 +141,7 @@ impl Truth {
         self.host(id).asked_ms = now_ms;
     }
 
-    /// The act that its daemon runs did.
+    /// Records that the running effect took the database out of rotation or returned it.
     pub fn traffic_by_act(&mut self, id: MemberId, members: &[Member], now_ms: u64, away: bool) {
         let served = self.host(id).healthy_when_told;
         self.turned(id, members, now_ms, (away, served));
@@ -147,13 +162,14 @@ impl Truth {
             |member: &Member| member.id == id && member.host.ready && !member.host.drained;
         let untouched = seen.stopped_ms < seen.down_since_ms;
         if !away && untouched && members.iter().any(returned) {
-            // Whatever ails it now, the plan has let go of it and never stopped it.
+            // The plan released the database without stopping it, so any outage now is not the
+            // plan's.
             seen.down_by_plan = false;
         }
         self.beat(members, now_ms);
     }
 
-    /// Looks at every database: one that serves is no longer down by anybody's plan.
+    /// Samples every database. One that serves no longer counts as down because of a plan.
     pub fn beat(&mut self, members: &[Member], now_ms: u64) {
         for member in members {
             let seen = self.hosts.entry(member.id).or_default();
@@ -176,11 +192,13 @@ impl Truth {
             .map(|(id, _)| *id)
     }
 
-    /// An operator took a host's place in the budget away on their own word.
+    /// Stops counting a host as down, because an operator released its slot or removed it.
     pub fn written_off(&mut self, id: MemberId) {
         self.host(id).down_by_plan = false;
     }
 
+    /// Checks I7 when an effect starts: its generation is not stale, and no other effect is
+    /// running.
     pub fn act_starts(&mut self, id: MemberId, generation: Generation, running: Option<u64>) {
         let seen = self.host(id);
         seen.healthy_when_told = seen.healthy_at_last_look;
@@ -191,7 +209,7 @@ impl Truth {
         }
     }
 
-    /// A rename with effect.
+    /// Records a swap that changed the installed file, and checks that it happens only once (I8).
     pub fn swapped(&mut self, id: MemberId, generation: Generation, to: Digest, alone: bool) {
         let times = self.host(id).swaps.entry((generation, to)).or_default();
         *times += 1;
@@ -199,7 +217,8 @@ impl Truth {
         self.judged("I8", id, judged);
     }
 
-    /// A stop of a living process, with effect.
+    /// Records that a running process was stopped. Checks that no hook had failed and that the stop
+    /// is within the retry limit (I8).
     pub fn stopped(
         &mut self,
         id: MemberId,
@@ -217,6 +236,7 @@ impl Truth {
         self.judged("I8", id, judged);
     }
 
+    /// Records a violation if the result of a check is an error.
     pub fn judged(&mut self, invariant: &'static str, id: MemberId, judged: Result<(), String>) {
         if let Err(detail) = judged {
             self.wrong
