@@ -1,5 +1,7 @@
-//! The HTTP face over a cluster in memory: who may do what, what malformed requests get, and the shapes
-//! of answers. Sockets and real members are other nets' work.
+//! Tests the HTTP router against an in-memory cluster: authorization, malformed requests and
+//! response shapes.
+//!
+//! Requests go straight to the router. The other API tests cover sockets and real members.
 
 #[path = "faces/client.rs"]
 mod client;
@@ -37,6 +39,7 @@ use tower::ServiceExt as _;
 
 use self::core::{Core, TTL_MS, secret_of};
 
+/// The real API router on top of an `InMemoryService`.
 struct Face {
     core: Arc<Core>,
     api: Arc<Api>,
@@ -59,7 +62,7 @@ impl Face {
         Self { core, api }
     }
 
-    /// As anybody gets it.
+    /// Fetches the OpenAPI document without a token.
     async fn get_document(&self) -> Value {
         let request = Request::get("/openapi.json").body(Body::empty());
         let response = router(&self.api).oneshot(request.expect("a request")).await;
@@ -109,7 +112,7 @@ impl Face {
             .expect("infallible");
         let (parts, body) = response.into_parts();
         let bytes = match parts.headers["content-type"] == "text/event-stream" {
-            // It may have no end.
+            // An event stream may never end, so do not read it.
             true => Bytes::new(),
             false => body.collect().await.expect("a body").to_bytes(),
         };
@@ -197,7 +200,8 @@ async fn the_first_seed_s_shapes() {
     assert!(version.headers.contains_key("x-request-id"));
 }
 
-/// `pasted_digest`, `version_with_v`, `url_secrets`
+/// Accepts a pasted `sha256sum` line and a `v` prefix, and redacts the URL's query string, which
+/// may hold a secret.
 #[tokio::test]
 async fn pasted_digest_and_version_are_taken_and_a_signature_is_not_shown() {
     let face = Face::new();
@@ -240,7 +244,7 @@ async fn a_plan_offers_only_what_would_be_accepted() {
     assert_eq!(
         offered().await,
         json!([]),
-        "no node ever ran what it brings"
+        "no node ran the release, so there is nothing to roll back"
     );
 }
 
@@ -273,7 +277,7 @@ async fn a_key_makes_a_write_repeatable_and_another_body_is_refused() {
 
 #[tokio::test]
 async fn without_a_leader_writes_say_so_and_local_reads_work() {
-    // A way of being unavailable without a place in this row does not compile.
+    // The match is exhaustive, so a new `Unavailable` variant must be added to this chain.
     let told_as = |how| match how {
         Unavailable::QuorumLost => ("quorum_lost", Some(Unavailable::NoLeader)),
         Unavailable::NoLeader => ("no_leader", Some(Unavailable::ShuttingDown)),
@@ -331,7 +335,7 @@ async fn one_principal_s_flood_is_told_to_wait_and_others_are_served() {
         let told = face.ask(Some(Role::Viewer), "GET", "/whoami", "").await;
         assert_eq!(told.status, StatusCode::OK);
     }
-    // One more is earned each second: on however slow a machine, not fifty.
+    // The limiter refills one request per second, so even a slow machine hits the limit within 50.
     let mut refused = None;
     for _ in 0..50 {
         let told = face.ask(Some(Role::Viewer), "GET", "/whoami", "").await;
@@ -347,7 +351,7 @@ async fn one_principal_s_flood_is_told_to_wait_and_others_are_served() {
     assert_eq!(other.status, StatusCode::OK);
 }
 
-/// A database node that keeps rows of others drops them as soon as it hears this.
+/// A database node that caches other nodes' rows uses this stream to drop them promptly.
 #[tokio::test]
 async fn who_follows_cached_values_hears_what_is_served_no_more() {
     let face = Face::new();
@@ -363,7 +367,7 @@ async fn who_follows_cached_values_hears_what_is_served_no_more() {
     assert!(first.contains(r#""keys":["row 1"]"#), "{first}");
 }
 
-/// What was opened with a token ends with it, at the next thing that would have been told.
+/// A stream closes at the first event after its token is revoked.
 #[tokio::test]
 async fn a_revoked_token_follows_nothing_any_more() {
     let face = Face::new();
@@ -396,7 +400,7 @@ async fn a_revoked_token_follows_nothing_any_more() {
 #[tokio::test]
 async fn a_revoked_token_opens_nothing() {
     let face = Face::new();
-    // It was good a moment ago, and whoever remembers that would let it in again.
+    // Use the token first, so that a stale authentication cache would fail the test.
     let used = face.ask(Some(Role::Viewer), "GET", "/whoami", "").await;
     assert_eq!(used.status, StatusCode::OK);
     assert_eq!(
@@ -421,7 +425,7 @@ async fn a_token_expires_though_nothing_is_appended_any_more() {
     assert_eq!(told.body["code"], json!("unauthorized"));
 }
 
-/// The table is the whole router: what it does not list is answered by nobody, with whatever method.
+/// The route table defines the whole router. Any other method or path returns 405 or 404.
 #[tokio::test]
 async fn what_the_table_does_not_list_is_not_there() {
     let methods = ["GET", "POST", "PUT", "PATCH", "DELETE"];
@@ -453,6 +457,7 @@ async fn what_the_table_does_not_list_is_not_there() {
     }
 }
 
+/// Replaces the parameters of a route pattern with sample values.
 fn concrete(path: &str) -> String {
     let path = path.replace("{id}", "p-9").replace("{node}", "node-9");
     path.replace("{token}", "token-9")
@@ -479,7 +484,7 @@ fn no_route_stands_twice_and_none_is_open() {
     assert!(ROUTES.iter().all(|route| route.role != Role::Node));
 }
 
-/// clap finds clashes of names only when a verb is used, unless it is asked to look at all of them.
+/// clap detects name clashes only when a subcommand is used, unless `debug_assert` checks them all.
 #[test]
 fn the_command_line_is_well_formed() {
     Cli::command().debug_assert();

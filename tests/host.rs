@@ -1,5 +1,7 @@
-//! The host's part with real files, real processes and the reference node as the database.
-//! No cluster here: what would be decided by one is an argument.
+//! Tests the host agent with real files and processes. The database is the reference node, a small
+//! test server that imitates `aegis-server`.
+//!
+//! No cluster runs here. The tests supply the decisions that a cluster would make.
 
 mod support;
 

@@ -1,4 +1,4 @@
-//! Everything that people and programs can ask of a cluster, sensible or not.
+//! Valid and invalid samples of the client and membership commands, as input for `command_sweep`.
 
 use std::collections::BTreeMap;
 
@@ -210,7 +210,7 @@ pub fn of_membership() -> Vec<Command> {
     commands
 }
 
-/// What several people or members do together.
+/// Commands for state snapshots, restores, approvals, scopes, holds and other shared cluster state.
 pub fn of_several() -> Vec<Command> {
     let mut commands = Vec::new();
     let snapshot = SnapshotId(1);

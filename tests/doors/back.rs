@@ -1,4 +1,4 @@
-//! Ways back that are refused.
+//! Rejection cases and tests for rollbacks and backup restores. `main.rs` runs the cases over HTTP.
 
 use aegis_updates::api::plan::Plan;
 use aegis_updates::fleet::intent::PermitKind;
@@ -20,6 +20,7 @@ pub async fn nothing_to_roll_back() -> Case {
     (rig, steer("rollback"))
 }
 
+/// A cluster whose plan has completed, because every node already ran the new binary.
 async fn completed() -> Rig {
     let rig = Rig::running().await;
     let new = spec(None, Strategy::default()).release.unwrap().binary();
@@ -66,7 +67,7 @@ pub async fn rolled_again() -> Case {
     (rig, steer("restore"))
 }
 
-/// Its update was completed, and its way back cancelled.
+/// Tries to roll back `p-2`, which is itself the cancelled rollback of a completed plan.
 pub async fn took_back() -> Case {
     let rig = completed().await;
     let (plan, nodes) = (PLAN, None);

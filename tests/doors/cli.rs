@@ -1,5 +1,5 @@
-//! The command line at a real member: whose right it uses, how it ends, and that a reader who goes away
-//! early ends its words quietly.
+//! Runs the CLI binary against a real member. Covers token selection, exit codes, closed output
+//! pipes and the journal commands.
 
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::process::{Command, Stdio};
@@ -15,13 +15,14 @@ use tempfile::TempDir;
 use super::rig::{ME, Rig};
 use super::scene::{secret_of, spec, token};
 
-/// How a run ended, and what it said.
+/// The exit code and output of a CLI run.
 struct Ended {
     status: i32,
     out: String,
     err: String,
 }
 
+/// Runs the CLI with its own home directory and a clean environment.
 struct Operator {
     home: TempDir,
     endpoint: String,
@@ -35,7 +36,7 @@ impl Operator {
         }
     }
 
-    /// Blocking, so it belongs on a thread of its own.
+    /// Builds the CLI command. Running it blocks, so use `spawn_blocking`.
     fn command(&self, arguments: &[&str], environment: &[(&str, &str)]) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_aegis-updates"));
         command
@@ -149,14 +150,14 @@ async fn a_watch_that_is_left_says_that_the_plan_goes_on() {
         late.err
     );
 
-    // It names no plan: the live one is meant, though a newer one waits.
+    // Without a plan ID, `watch` selects the active plan, even if a newer one is pending.
     rig.create(spec(None, Strategy::default())).await;
     let mut command = operator.command(&["watch"], &viewer);
     command.stdout(Stdio::null()).stderr(Stdio::piped());
     let left = tokio::task::spawn_blocking(move || {
         let mut child = command.spawn().unwrap();
         let mut lines = BufReader::new(child.stderr.take().unwrap()).lines();
-        // What happened so far is told at once; then Ctrl-C.
+        // Past events are printed immediately. Wait for the first, then send Ctrl-C.
         let first = lines.next().unwrap().unwrap();
         let pid = Pid::from_child(&child);
         rustix::process::kill_process(pid, Signal::INT).unwrap();
@@ -260,7 +261,7 @@ async fn journal_night_newest_first_filtered_and_page_by_page() {
     );
     let first = list(&["--plan", "p-1", "--limit", "2"]).await;
     assert_eq!(first.out.lines().count(), 3, "{}", first.out);
-    // The command for what is older stands ready to be typed.
+    // The hint on stderr contains a ready-to-run command for the next page.
     let again = first.err.split('`').nth(1).unwrap();
     let again: Vec<_> = again.split(' ').skip(3).collect();
     let older = list(&again).await;
@@ -331,7 +332,7 @@ async fn who_follows_the_journal_or_the_cache_reads_what_comes() {
         let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
         let reading = tokio::task::spawn_blocking(move || lines.next().unwrap().unwrap());
-        // Where it begins, only its first line shows.
+        // The command gives no sign that it has subscribed, so keep writing until it prints a line.
         for epoch in numbers.by_ref() {
             let (name, keys) = (format!("new-{epoch}"), vec!["new-key".to_owned()]);
             rig.must(ME, token(&name, &name, Permission::Role(Role::Viewer)))
@@ -367,7 +368,7 @@ async fn who_may_not_send_a_file_is_told_so() {
     rig.end().await;
 }
 
-/// `yes_anyway`: `--yes` rolled although the preview had just said of every node that it could not.
+/// `--yes` must not start a roll if the preview reports that the nodes cannot be updated.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn yes_anyway_is_no_answer_to_a_red_preview_and_leaves_nothing_behind() {
     let rig = Rig::of(1).await;

@@ -1,4 +1,5 @@
-//! What the command line does in several requests, and a program in one; and what a program reads beside that.
+//! Tests the endpoints that do in one request what the CLI does in several (drain, supersede,
+//! continue and scope operations), and those for holds, artifacts and journal export.
 
 use aegis_updates::access::principal::Role;
 use aegis_updates::base::digest::Digest;
@@ -13,17 +14,17 @@ use super::http::{Ask, ask_for_approvals, plan, steer};
 use super::rig::{ME, PROGRAM, Rig};
 use super::scene::{PLAN, name};
 
-/// That every host of the rig has.
+/// Builds a request for the binary that the rig's stub host serves.
 pub fn program() -> Ask {
     Ask::get(&format!("/artifacts/{}", Digest::of(PROGRAM)))
 }
 
-/// A good release, but for what is `changed`.
+/// Builds a POST of a valid release to `path`, with the given fields overridden.
 fn release_to(path: &str, changed: Value) -> Ask {
     Ask::post(path, plan(changed).body.unwrap())
 }
 
-/// Nothing is left of it.
+/// Asserts that the request is rejected with this status and code, and changes nothing.
 async fn refused(rig: &Rig, ask: Ask, status: u16, code: &str) {
     let before = rig.print();
     assert_eq!(answered(rig, ask, status).await["code"], code);
@@ -142,7 +143,8 @@ async fn a_scope_is_cut_over_watched_and_taken_back_by_its_name() {
             .unwrap()
             .contains("\nplan p-2\nrevision 1\n")
     );
-    // It gets as far as the plan, which this token has made.
+    // The scope's endpoint resolves to the plan, so both endpoints reject this token, the plan's
+    // author, alike.
     let yes = Ask::post(
         "/scopes/west/approvals",
         json!({ "revision": 1, "signature": "AA==" }),

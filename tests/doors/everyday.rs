@@ -1,4 +1,4 @@
-//! Edits, labels and new secrets over HTTP: what is refused of them, and what holds afterwards.
+//! Rejection cases and HTTP tests for editing plans, labelling nodes and rotating tokens.
 
 use aegis_updates::base::limits::LABELS_MAX;
 use aegis_updates::plans::spec::Spec;
@@ -20,6 +20,7 @@ fn label(node: &str, body: Value) -> Ask {
     Ask::post(&format!("/nodes/{node}/labels"), body)
 }
 
+/// Sends the request, asserts its status and returns the JSON body.
 pub async fn answered(rig: &Rig, ask: Ask, status: u16) -> Value {
     let answer = ask.send(&rig.api).await;
     assert_eq!(answer.status, status, "{ask:?}: {}", answer.text());

@@ -1,4 +1,5 @@
-//! What must hold before a plan begins or a node is stopped, and does not.
+//! Rejection cases and tests for the safety checks (gates) that must pass before a plan starts or a
+//! node is stopped.
 
 use aegis_updates::control::peers::wire::PermitRequest;
 use aegis_updates::fleet::intent::PermitKind;

@@ -1,5 +1,7 @@
-//! What a roll costs for each node with ten nodes and with a thousand, and what a long history costs: one real member with
-//! the real decision, and hosts that are played. `cargo xtask bench` runs both.
+//! Measures how costs grow with cluster size (10 and 1,000 nodes) and with a long plan history.
+//!
+//! One real member runs the real `decide`, and the hosts are simulated. `cargo xtask bench` runs
+//! both measurements.
 
 use std::time::Duration;
 
@@ -39,11 +41,12 @@ const FEW: u64 = 10;
 const NODES: u64 = 1_000;
 const SECOND: Duration = Duration::from_secs(1);
 
+/// Drives rolls on a `Rig` by acting as the leader's loop and as every host.
 pub struct Roll {
     pub rig: Rig,
     log_bytes: usize,
     heard: Instant,
-    /// Of each step.
+    /// The duration of each step.
     pub pace: Duration,
 }
 
@@ -54,8 +57,9 @@ async fn nodes() {
     let mut many = Roll::of(NODES, Duration::ZERO).await;
     let (mut few_ms, began) = (0.0, cpu_ms());
     let plan = many.stage().await;
-    // As many nodes in all, since one roll of ten is over before the store has once written its tables; and by turns,
-    // since a machine is not always equally fast.
+    // Update the same total number of nodes in both clusters, because a single roll of ten ends
+    // before the store first flushes its tables. Interleave the two, because the machine's speed
+    // varies.
     for _ in 0..NODES / FEW {
         let began = cpu_ms();
         few.play().await;
@@ -73,7 +77,7 @@ async fn nodes() {
     }
 }
 
-/// For whoever wants to look at it with the command line or a browser. `MINUTES`: so long instead.
+/// Runs a slow roll to inspect with the CLI or a browser. Set `MINUTES` to change its duration.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "an hour: `cargo xtask measure crowd`"]
 async fn an_hour_with_a_thousand_nodes() {
@@ -130,7 +134,7 @@ async fn history() {
 impl Roll {
     pub async fn of(nodes: u64, pace: Duration) -> Self {
         let rig = Rig::of(nodes).await;
-        // Nobody approves one here.
+        // Nothing approves state snapshots here, so disable the automatic ones.
         let no_snapshots = ChangeSettings {
             snapshot_every: Some(0),
             ..ChangeSettings::default()
@@ -153,7 +157,7 @@ impl Roll {
         assert_eq!(self.rig.state().plans[&plan].status, Status::Completed);
     }
 
-    /// A plan begins, and every node gets its release.
+    /// Starts a plan and stages its release on every node.
     pub async fn stage(&mut self) -> PlanId {
         let names: Vec<NodeName> = self.rig.state().nodes.keys().cloned().collect();
         self.rig.create(spec(None, Strategy::default())).await;
@@ -187,7 +191,7 @@ impl Roll {
         plan
     }
 
-    /// Updates the node whose turn it is.
+    /// Updates the node that `decide` selects next.
     pub async fn next(&mut self) {
         let (replica, state) = (self.rig.member_service.replica(), self.rig.state());
         let decided = decide(
@@ -197,7 +201,8 @@ impl Roll {
         let Some(Command::Grant(grant)) = decided.proposal else {
             panic!("{decided:?}");
         };
-        // As the leader's loop does: who keeps a state has the next entry copy a part of it.
+        // Drop the state, as the leader's loop does. Holding it would force the next entry to copy
+        // part of it.
         drop(state);
         let name = grant.node.clone();
         self.put(ME, grant.into()).await;
@@ -267,7 +272,8 @@ impl Roll {
         self.put(node.member, seen.into()).await;
     }
 
-    /// Each second every host is heard, and a tick is committed.
+    /// Appends a command and counts its bytes. Once per second it also sends health samples and
+    /// commits a tick.
     async fn put(&mut self, member: MemberId, command: Command) {
         let mut entries = vec![submission(member, command)];
         if self.heard.elapsed() >= SECOND {

@@ -1,5 +1,7 @@
-//! The refusals that a person's or program's request can meet: for each a cluster in which it is due,
-//! and the request. They go over HTTP, with the administrator's token.
+//! Rejection cases for client requests, and the request builder that the API tests share.
+//!
+//! Each case is named for the `Refusal` that it triggers, and returns a prepared cluster and a
+//! request. `main.rs` sends the request over HTTP, by default with the administrator's token.
 
 use aegis_updates::access::principal::Role;
 use aegis_updates::access::token::Permission;
@@ -41,7 +43,7 @@ use crate::support::http::{Answer, request_with};
 
 const PREFIX: &str = "/api/v1/updates";
 
-/// A request; the token of `role` goes with it.
+/// An HTTP API request, authenticated with the token of `role`.
 #[derive(Debug, Clone)]
 pub struct Ask {
     pub method: &'static str,
@@ -104,7 +106,7 @@ impl Ask {
     }
 }
 
-/// A request that creates a plan, with these fields in place of good ones.
+/// Builds a valid request to create a plan, with the given fields overridden.
 pub fn plan(changed: Value) -> Ask {
     let mut body = json!({
         "version": "1.1.0",
@@ -117,6 +119,7 @@ pub fn plan(changed: Value) -> Ask {
     Ask::post("/plan", body)
 }
 
+/// Builds a request for an action, such as `pause`, on plan `p-1`.
 pub fn steer(act: &str) -> Ask {
     Ask::post(&format!("/plans/p-1/{act}"), json!({}))
 }
@@ -186,7 +189,7 @@ pub async fn too_far() -> Case {
     (rig, Ask::post("/execute", json!({ "plan_id": "p-1" })))
 }
 
-/// Updates need an approval from now on, and somebody could give it.
+/// Creates an approver token and makes plans require one approval.
 pub async fn ask_for_approvals(rig: &Rig) {
     let approver = CreateToken {
         id: "anna".to_owned(),
@@ -280,7 +283,7 @@ pub async fn not_ready() -> Case {
     (rig, execute(None))
 }
 
-/// A change of membership that nobody ends.
+/// Opens a membership change that is never closed.
 async fn announce(rig: &Rig) {
     let change = Change::Add {
         member: MemberId(9),
@@ -340,7 +343,7 @@ pub async fn key_reused() -> Case {
 pub async fn request_table_full() -> Case {
     let rig = Rig::of(1).await;
     let clear = || Command::ClearDrift(ClearDrift { node: name(1) });
-    // Nobody has more than a share of them.
+    // Each principal may hold only a share of the keys, so filling the table takes several.
     let somebody = |number: usize| MemberId((number / REQUEST_KEYS_OF_ONE_MAX) as u64 + 1);
     let keys = (0..REQUEST_KEYS_MAX)
         .map(|number| keyed(somebody(number), clear(), &format!("k-{number}")));
@@ -398,7 +401,7 @@ fn finalize(version: u32) -> Ask {
     Ask::post("/cluster/finalize", json!({ "version": version }))
 }
 
-/// It never falls.
+/// The cluster version cannot be lowered.
 pub async fn cluster_version() -> Case {
     (Rig::of(1).await, finalize(0))
 }
@@ -430,7 +433,7 @@ pub async fn metadata_too_large() -> Case {
     (Rig::of(1).await, Ask::post("/roots", body))
 }
 
-/// The release of [`plan`] is kept from nodes.
+/// A cluster in which the test release is revoked or, if `revoked` is false, quarantined.
 async fn kept(revoked: bool) -> Rig {
     let rig = Rig::of(3).await;
     let Release {

@@ -1,5 +1,7 @@
-//! The refusals of the leader's own proposals, overtaken by what was committed before them. Each entry is
-//! applied by a real member.
+//! Rejection cases for entries that the leader appends, typically because an earlier entry has made
+//! them stale.
+//!
+//! Each case returns an encoded entry, which `main.rs` appends to a real member's log.
 
 use aegis_updates::access::principal::{Principal, Role};
 use aegis_updates::access::token::Permission;
@@ -34,7 +36,7 @@ pub async fn not_the_leader() -> Case {
     (Rig::of(3).await, tick)
 }
 
-/// It was let in before its token was revoked, and is appended after.
+/// The request was authenticated before its token was revoked, but is appended afterwards.
 pub async fn token_revoked() -> Case {
     let (rig, id, role) = (Rig::of(1).await, "olga".to_owned(), Role::Admin);
     let token = |id: &str| {
@@ -66,7 +68,7 @@ pub async fn stale_decision() -> Case {
 
 pub async fn gate_shut() -> Case {
     let rig = Rig::staged().await;
-    // Nobody looked at the third node.
+    // The grant has no health evidence for the third node.
     let grant = rig.grant(2, &[1, 2]);
     (rig, entry(ME, Command::Grant(grant)))
 }
@@ -76,7 +78,7 @@ pub async fn membership_not_open() -> Case {
     (Rig::of(1).await, close)
 }
 
-/// An entry that no version can read.
+/// An entry that no version can decode.
 pub async fn internal() -> Case {
     (Rig::of(1).await, Vec::new())
 }

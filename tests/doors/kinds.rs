@@ -1,5 +1,7 @@
-//! What can be wrong with a request before the core hears of it, each over HTTP at a real member. A kind
-//! without a case does not compile.
+//! Tests the errors that the HTTP layer returns before a command reaches the state machine.
+//!
+//! Every error `Kind` is triggered over HTTP against a real member. A `Kind` without a case does
+//! not compile.
 
 use aegis_updates::access::principal::Role;
 use aegis_updates::http::kind::Kind;
@@ -16,17 +18,18 @@ use super::rig::{ME, Rig};
 use super::scene::{repository, secret_of, spec};
 use crate::support::http::Answer;
 
-/// How a kind is met.
+/// How a test triggers an error kind.
 enum Way {
-    /// By this one request.
+    /// Send this request.
     Ask(Ask),
-    /// By what no proper client sends: the rest of a request to pause a plan.
+    /// Send a request to pause a plan that ends with these raw bytes, which a normal client would
+    /// not send.
     Raw(&'static [u8]),
-    /// By a browser that was led here under another name.
+    /// Request the web page under an unknown host name.
     Stranger,
-    /// By one request more than a principal may send.
+    /// Exceed the principal's rate limit.
     Often,
-    /// By one follower more than a member serves.
+    /// Open one more event stream than a member serves.
     Crowd,
 }
 
@@ -150,7 +153,7 @@ async fn what_cannot_be_read_or_may_not_be_asked_is_refused_by_its_own_code_and_
     rig.end().await;
 }
 
-/// Ways in which a value can be wrong that share a kind.
+/// Different invalid values map to the same error kind.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_kind_covers_every_way_of_being_wrong() {
     let rig = Rig::of(1).await;
@@ -258,7 +261,7 @@ async fn exchange(rig: &Rig, request: &[u8]) -> Answer {
 }
 
 async fn often(rig: &Rig) -> Answer {
-    // One more is earned each second: on however slow a machine, not fifty.
+    // The limiter refills one request per second, so even a slow machine hits the limit within 50.
     let address = rig.listen(Limiter::new(1, 3)).await;
     for _ in 0..50 {
         let answer = Ask::get("/whoami").send(&address).await;
@@ -266,7 +269,7 @@ async fn often(rig: &Rig) -> Answer {
             return answer;
         }
     }
-    panic!("fifty requests were served where three and one a second may be");
+    panic!("50 requests were served despite a burst of 3 and a rate of 1 per second");
 }
 
 async fn crowd(rig: &Rig) -> Answer {
@@ -277,7 +280,7 @@ async fn crowd(rig: &Rig) -> Answer {
     Ask::get("/plans/p-1/events").send(&rig.api).await
 }
 
-/// A connection that follows the plan; it does once the answer's head is there.
+/// Opens the plan's event stream. The server counts the watcher once it has sent the status line.
 async fn watch(address: &str) -> TcpStream {
     let mut stream = TcpStream::connect(address).await.unwrap();
     let head = format!(

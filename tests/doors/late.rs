@@ -1,4 +1,5 @@
-//! What time does to a refusal, and a member that cannot write: neither changes anything on the way.
+//! Tests that a failed write has no side effects, both when pending plans have expired and when the
+//! member is unavailable.
 
 use aegis_updates::base::limits::{PENDING_EXPIRY, PENDING_PLANS_MAX};
 use aegis_updates::control::service::Unavailable;
@@ -55,7 +56,7 @@ async fn a_member_that_cannot_write_says_why_and_writes_nothing() {
     let rig = Rig::of(1).await.restart().await;
     let before = rig.print();
     let ask = Ask::post("/tokens", json!({ "role": "viewer" }));
-    // It leads, and must not decide before its term is open.
+    // The member is the leader, but must not accept writes before its term is open.
     let answer = ask.send(&rig.api).await;
     expect(&answer, Unavailable::NoLeader);
     rig.member().shutdown().await;

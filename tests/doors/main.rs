@@ -1,6 +1,13 @@
-//! Every refusal is reached through the door that it declares, at a real member, and changes nothing:
-//! neither the state (but for clock, applied index and request keys) nor the journal. A refusal without a
-//! case does not compile.
+//! Tests the HTTP API and the CLI against a real Raft member that runs in the test process.
+//!
+//! This file tests every `Refusal`, the reason that the state machine gives for rejecting a
+//! command. Each one is triggered through the interface that it declares: the HTTP API, the member
+//! listener, or an entry that the leader appends. A rejection must leave the journal and the
+//! cluster state unchanged, except for the clock, the applied index and the idempotency keys. A
+//! `Refusal` variant without a test case does not compile.
+//!
+//! A case is a function that prepares a cluster and returns it with the request that must be
+//! rejected. `rig` starts the member, and `fixtures` brings its cluster to a given stage.
 
 mod asked;
 mod back;
@@ -33,14 +40,16 @@ use serde_json::{Value, json};
 
 use self::rig::Rig;
 
-/// Each refusal with its door, over HTTP with the status that SURFACE gives it, and its case.
+/// Generates one test per `Refusal` variant. Each row names the variant, its HTTP status (in the
+/// `http` group only) and its case function.
 macro_rules! refusals {
     (
         http { $($http:ident $status:literal $http_case:ident,)* }
         member { $($member:ident $member_case:ident,)* }
         internal { $($internal:ident $internal_case:ident,)* }
     ) => {
-        /// Exhaustive: a refusal that is not listed below stops the build.
+        /// Returns the party that the table expects to receive this rejection. The match is
+        /// exhaustive, so an unlisted variant fails the build.
         const fn listed(refusal: &Refusal) -> MetBy {
             match refusal {
                 $(Refusal::$http { .. } => MetBy::Client,)*
@@ -181,6 +190,7 @@ refusals! {
     }
 }
 
+/// Sends a case's request to the HTTP API, and checks the error response and that nothing changed.
 async fn over_http(variant: &str, status: u16, (rig, ask): http::Case) {
     let before = rig.print();
     let answer = ask.send(&rig.api).await;
@@ -197,6 +207,8 @@ async fn over_http(variant: &str, status: u16, (rig, ask): http::Case) {
     rig.end().await;
 }
 
+/// Sends a case's request as a member or a joining node, and checks the rejection and that nothing
+/// changed.
 async fn by_a_member(variant: &str, (rig, ask): member::Case) {
     let before = rig.print();
     let refusal = ask.send(&rig).await;
@@ -205,6 +217,7 @@ async fn by_a_member(variant: &str, (rig, ask): member::Case) {
     rig.end().await;
 }
 
+/// Appends a case's entry directly to the log, and checks the rejection and that nothing changed.
 async fn inside(variant: &str, (rig, entry): internal::Case) {
     let before = rig.print();
     let outcome = rig.append_bytes(entry).await;
@@ -214,17 +227,22 @@ async fn inside(variant: &str, (rig, entry): internal::Case) {
     rig.end().await;
 }
 
-/// It is the one that was meant, declares this door, and says what happened and what to do.
+/// Asserts that the rejection is the expected variant, declares the expected recipient, and has a
+/// message and a remedy.
 fn expect(variant: &str, refusal: &Refusal, met_by: MetBy) {
     let shown = format!("{refusal:?}");
     assert_eq!(shown.split([' ', '{']).next(), Some(variant), "{shown}");
     assert_eq!(refusal.met_by(), met_by);
     assert_eq!(listed(refusal), met_by);
-    assert_ne!(refusal.to_string(), refusal.code(), "no sentence");
+    assert_ne!(
+        refusal.to_string(),
+        refusal.code(),
+        "the rejection has no message"
+    );
     assert!(!refusal.remedy().is_empty());
 }
 
-/// The refusal itself, from what the answer tells of it.
+/// Rebuilds the `Refusal` from the `details` field of an error response.
 fn refusal_in(variant: &str, details: &Value) -> Refusal {
     let tag = snake_case(variant);
     let named = match details.as_object() {
@@ -245,14 +263,15 @@ fn snake_case(variant: &str) -> String {
     text
 }
 
-/// An alarm is the one refusal that leaves a trace: the fact that something impossible was met.
+/// A broken internal invariant is the only rejection with side effects: it records an alarm in the
+/// journal and pauses the active plan.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_impossible_state_is_journalled_and_pauses_the_live_plan() {
     use aegis_updates::fleet::observation::{Answer, Report};
     use aegis_updates::journal::fact::Fact;
     use aegis_updates::machine::commands::Command;
 
-    // Staged without a preflight: there is no rollback to take the node with.
+    // The nodes report `Staged` without a preflight, so the grant finds no rollback target.
     let rig = Rig::running().await;
     for number in 1..=3 {
         let staged = Report::Answered {

@@ -1,5 +1,8 @@
-//! The refusals that another member, its host or a joiner meets. They go over the member listener, with
-//! a member's certificate or, to join, with none; forming is asked by the daemon of this very host.
+//! Rejection cases for requests from another member, its host agent or a joining node.
+//!
+//! The requests go to the member listener, with a member certificate or, for a join, without one. A
+//! few cases, such as forming a cluster, are submitted by the member's own daemon. Each case is
+//! named for the `Refusal` that it triggers, and `main.rs` runs it.
 
 use aegis_updates::access::principal::Principal;
 use aegis_updates::base::digest::Digest;
@@ -30,17 +33,18 @@ use super::stranger::stranger;
 
 const SECOND: MemberId = MemberId(2);
 
-/// What is sent to the member under test.
+/// A request to the member under test.
 pub enum Ask {
     Join(JoinCluster),
-    /// From the host of the second node.
+    /// A permit request from the host of the second node.
     Permit(Permit),
     Observe(Observation),
-    /// From this member's own daemon.
+    /// A command from the member's own daemon.
     Own(Box<Command>),
 }
 
 impl Ask {
+    /// Sends the request and returns its rejection. Panics on any other outcome.
     pub async fn send(self, rig: &Rig) -> Refusal {
         match self {
             Self::Join(joiner) => join(rig, joiner).await,
@@ -152,7 +156,7 @@ pub async fn name_taken() -> Case {
     (rig, Ask::Join(other))
 }
 
-/// `same_loopback`: hosts apart whose databases are all told as 127.0.0.1.
+/// Covers separate hosts that all advertise the same database address, such as 127.0.0.1.
 pub async fn address_taken() -> Case {
     let rig = Rig::of(2).await;
     let secret = Digest::of(b"secret");
@@ -227,7 +231,7 @@ pub async fn begin_out_of_order() -> Case {
     (rig, Ask::Permit(permit))
 }
 
-/// The other nodes are not even drained.
+/// In a hard fork, one node requests its restart before the others are drained.
 pub async fn not_in_step() -> Case {
     let strategy = Strategy {
         hard_fork: true,
@@ -271,7 +275,7 @@ pub async fn take_of_old_term() -> Case {
 pub async fn take_too_old() -> Case {
     let rig = Rig::granted().await;
     let tick = submission(ME, Command::Tick(Tick { previous_ms: 1 }));
-    // One entry moves `run` by two seconds at most.
+    // One entry advances the replicated run time by at most two seconds.
     let Millis(age) = GRANT_AGE_MAX;
     for _ in 0..=age / 2_000 {
         let late = Submission {
@@ -285,7 +289,8 @@ pub async fn take_too_old() -> Case {
     (rig, Ask::Permit(permit))
 }
 
-/// On a host anybody may be at work.
+/// If approvals are required, a plan needs an identifiable author. A command from a host could come
+/// from any local user.
 pub async fn maker_unknown() -> Case {
     let rig = Rig::of(3).await;
     super::http::ask_for_approvals(&rig).await;

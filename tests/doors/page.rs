@@ -1,4 +1,4 @@
-//! Screenshots of the web page in the middle of a roll of a thousand played hosts, for people to look at.
+//! Takes screenshots of the web page during a roll of 1,000 simulated hosts, for visual review.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ async fn page() {
         roll.next().await;
     }
     roll.pace = Duration::from_millis(500);
-    // The page draws the last few, and they should have taken their time.
+    // The page charts the most recently updated nodes, so give those a visible duration.
     for _ in 0..4 {
         roll.next().await;
     }

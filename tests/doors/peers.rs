@@ -1,5 +1,8 @@
-//! Who is kept out of the member listener altogether: a member of another cluster, one that was removed,
-//! and whoever shows no certificate. And that no listener beyond loopback speaks plaintext by accident.
+//! Tests access to the listeners.
+//!
+//! The member listener rejects members of other clusters and removed members, and lets a caller
+//! without a certificate only join. The daemon does not serve plaintext on a non-loopback address
+//! by accident.
 
 use std::process::{Command, Stdio};
 
@@ -48,9 +51,9 @@ async fn a_member_of_another_cluster_is_refused_whoever_signed_for_it() {
         certified_stranger(2, OTHER, &elsewhere, &rig.peer).await,
     )
     .await;
-    // With this cluster's name in it, but not by its CA.
+    // The certificate names this cluster, but another CA signed it.
     kept_out(&rig, stranger(2, &elsewhere, &rig.peer).await).await;
-    // By this CA, for another cluster.
+    // This cluster's CA signed the certificate, but it names another cluster.
     kept_out(
         &rig,
         certified_stranger(2, OTHER, &rig.authority, &rig.peer).await,
@@ -94,7 +97,7 @@ async fn whoever_shows_no_certificate_may_only_ask_to_join() {
     rig.end().await;
 }
 
-/// Its port is taken, so the daemon ends before it looks at a database.
+/// The member port is already in use, so the daemon exits before it probes a database.
 #[test]
 fn dev_forms_a_cluster_once_and_only_at_loopback() {
     let dir = tempfile::tempdir().unwrap();
@@ -130,7 +133,7 @@ fn dev_forms_a_cluster_once_and_only_at_loopback() {
     assert!(token.is_empty() && said.contains("in use"), "{said}");
 }
 
-/// The binary itself, with the product's own example as its file.
+/// Runs the real binary with the output of `config example`, minus its TLS section.
 #[test]
 fn a_listener_beyond_loopback_without_tls_is_refused_before_anything_is_opened() {
     let dir = tempfile::tempdir().unwrap();
@@ -165,7 +168,8 @@ fn a_listener_beyond_loopback_without_tls_is_refused_before_anything_is_opened()
         );
         assert!(!data_dir.exists(), "{said}");
     }
-    // The same file with a loopback address gets past this: it belongs to no cluster, and says so.
+    // With a loopback address this check passes, and the daemon fails later because it belongs to
+    // no cluster.
     let (_, said) = serve("127.0.0.1:0");
     assert!(!said.contains("listen.api"), "{said}");
 }

@@ -1,4 +1,5 @@
-//! The refusals around what people decided: while a snapshot is taken of it, and when it is pruned or restored.
+//! Rejection cases for the operator-managed state (`records`): state snapshots, restores, journal
+//! pruning and replacing an administrator. `main.rs` runs them over HTTP.
 
 use aegis_updates::access::principal::Role;
 use aegis_updates::access::token::Permission;
@@ -11,7 +12,8 @@ use super::http::{Ask, Case, plan};
 use super::rig::{ME, Rig};
 use super::scene::token;
 
-/// No member here says what it found, so the fence stays up.
+/// A cluster with a proposed state snapshot. No member approves it, so the write fence, which
+/// blocks changes during a snapshot, stays in place.
 async fn fenced() -> Rig {
     let rig = Rig::of(3).await;
     propose(&rig).await;
@@ -31,7 +33,7 @@ pub async fn writer_fenced() -> Case {
     (fenced().await, plan(json!({})))
 }
 
-/// With this row.
+/// Builds a restore request that contains one row with this key.
 fn restore(key: &str) -> Ask {
     let row = json!({ "key": key, "value": "AAAA" });
     let body = json!({ "cluster": "lost", "epoch": 1, "rows": [row] });

@@ -1,6 +1,8 @@
-//! One real member (openraft, RocksDB, its member listener) behind a real API listener. Nothing drives
-//! it but the test: no reconciler, no ticks, no chores, so that between two looks only the request under
-//! test can have changed anything.
+//! The test rig: one real member (openraft, RocksDB and the member listener) behind a real API
+//! listener.
+//!
+//! No reconciler, ticks or background tasks run. Only the request under test can therefore change
+//! the state between two reads.
 
 use std::collections::BTreeMap;
 use std::future::ready;
@@ -43,8 +45,10 @@ use tokio_util::sync::CancellationToken;
 use crate::support::wait::wait_until;
 
 pub const CLUSTER: &str = "paper";
+/// The contents of the only binary that the stub host can serve.
 pub const PROGRAM: &[u8] = b"a small program";
 pub const ME: MemberId = MemberId(1);
+/// The timeout for operations that are expected to succeed.
 pub const LATE: Duration = Duration::from_secs(30);
 const TIMING: Timing = Timing {
     heartbeat_ms: 50,
@@ -54,9 +58,9 @@ const TIMING: Timing = Timing {
 
 pub struct Rig {
     pub member_service: Arc<MemberService>,
-    /// Of the API listener.
+    /// The address of the API listener.
     pub api: String,
-    /// Of the member listener.
+    /// The address of the member listener.
     pub peer: String,
     pub authority: Authority,
     credentials: Credentials,
@@ -64,7 +68,7 @@ pub struct Rig {
     dir: TempDir,
 }
 
-/// All that a refusal must leave as it was.
+/// Summarizes everything that a rejected command must leave unchanged.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Print {
     effects: Digest,
@@ -73,7 +77,7 @@ pub struct Print {
 }
 
 impl Rig {
-    /// A member that leads its first term and has opened nothing yet.
+    /// Starts a member that leads its first term but has not committed `OpenTerm` yet.
     pub async fn unopened() -> Self {
         let authority = Authority::create(CLUSTER, wall_now()).unwrap();
         let credentials = certified(&authority, ME.0, CLUSTER);
@@ -86,13 +90,14 @@ impl Rig {
         };
         rig.member().init(seat).await.unwrap();
         rig.leads().await;
-        // It leads before the entry that made it a member is applied, and that one is journalled.
+        // The member becomes leader before its membership entry is applied. That entry writes to
+        // the journal, so wait for it.
         let applied = async || rig.state().head.membership.voters.contains(&ME);
         wait_until(LATE, "the first membership is applied", applied).await;
         rig
     }
 
-    /// A member whose term is open and that belongs to no cluster.
+    /// Starts a member that has opened its term but has not formed a cluster.
     pub async fn unformed() -> Self {
         let rig = Self::unopened().await;
         rig.open_term().await;
@@ -104,7 +109,8 @@ impl Rig {
         wait_until(LATE, "the term is open", async || term::open(replica).await).await;
     }
 
-    /// The same member from the same disk, in a new term that nobody has opened.
+    /// Restarts the member from the same data directory. It leads a new term, which is not open
+    /// yet.
     pub async fn restart(self) -> Self {
         let before = self.member_service.consensus().term;
         let Self {
@@ -184,7 +190,7 @@ impl Rig {
         rig
     }
 
-    /// One more API listener of this member; gives its address.
+    /// Starts another API listener for this member and returns its address.
     pub async fn listen(&self, limiter: Limiter) -> String {
         let api = Api::with_limiter(self.member_service.clone(), limiter);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -207,7 +213,8 @@ impl Rig {
         wait_until(LATE, "the member leads", leads).await;
     }
 
-    /// Into the log as it is, past every check of this member's own.
+    /// Appends a submission directly to the log, bypassing the checks that the member makes before
+    /// proposing.
     pub async fn append(&self, submission: &Submission) -> Result<Reply, Refusal> {
         let bytes = encode_submission(submission).unwrap();
         self.append_bytes(bytes).await
@@ -230,7 +237,7 @@ impl Rig {
         }
     }
 
-    /// The journal as it lies on disk.
+    /// Reads the journal from disk, oldest record first.
     pub async fn journal(&self) -> Vec<Record> {
         let service = &self.member_service;
         let journal = service.journal(Order::Oldest, None, 100_000).await;
@@ -244,7 +251,7 @@ impl Rig {
     }
 }
 
-/// A certificate of `authority` that names this member of `cluster`.
+/// Issues credentials for a member of `cluster`, signed by `authority`.
 pub fn certified(authority: &Authority, member: u64, cluster: &str) -> Credentials {
     let request = Request::create().unwrap();
     let host = ["127.0.0.1".to_owned()];
@@ -264,6 +271,7 @@ pub fn wall_now() -> SystemTime {
     SystemTime::now()
 }
 
+/// Stands in for the host agent with fixed responses.
 struct NoHost;
 
 impl LocalHost for NoHost {
@@ -271,7 +279,7 @@ impl LocalHost for NoHost {
         Box::pin(ready(HostCheck::default()))
     }
 
-    /// Archives never arrive.
+    /// Always reports that the archive is still being fetched.
     fn program_in(
         &self,
         _: String,
@@ -281,7 +289,7 @@ impl LocalHost for NoHost {
         Box::pin(ready(Ok(None)))
     }
 
-    /// There is nothing in it.
+    /// Returns an empty repository, or an error if the root is the text `forged`.
     fn read_repository(
         &self,
         repository: Repository,
@@ -307,7 +315,7 @@ impl LocalHost for NoHost {
         })
     }
 
-    /// In pieces of four bytes.
+    /// Serves the test binary in chunks of four bytes.
     fn piece(&self, sha256: Digest, offset: u64) -> BoxFuture<'_, Option<Piece>> {
         let rest = PROGRAM.get(offset as usize..).unwrap_or_default();
         let piece = Piece {

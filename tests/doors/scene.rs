@@ -1,5 +1,8 @@
-//! A cluster as the cases need it: formed, with nodes that exist only in the log, and with plans at the
-//! stage that a refusal is about. What happens to them is written into the log by the test's own hand.
+//! Fixtures that bring a `Rig` to the stage that a test needs, such as a formed cluster or a
+//! running plan.
+//!
+//! Only the first node has a real member. The others exist only in the cluster state, and the
+//! fixtures append the entries that their hosts and the leader would propose.
 
 use std::collections::BTreeSet;
 
@@ -29,7 +32,7 @@ use futures_util::stream::{self, StreamExt as _};
 use super::rig::{CLUSTER, ME, Rig};
 
 pub const PLAN: PlanId = PlanId(1);
-/// Proposals on their way at once where thousands are needed.
+/// The number of concurrent proposals when a test needs thousands of entries.
 const AT_ONCE: usize = 4_096;
 
 pub fn name(number: u64) -> NodeName {
@@ -40,7 +43,7 @@ pub fn secret_of(role: Role) -> String {
     format!("aut_{role}")
 }
 
-/// What every node runs before a plan.
+/// The binary that every node runs before a plan.
 pub fn old() -> Binary {
     Binary {
         version: "1.0.0".to_owned(),
@@ -66,7 +69,7 @@ pub fn spec(nodes: Option<&[u64]>, strategy: Strategy) -> Spec {
     }
 }
 
-/// Without any release.
+/// A release repository with no releases.
 pub fn repository() -> Repository {
     Repository {
         url: "https://ok.example/releases".to_owned(),
@@ -103,7 +106,8 @@ pub fn join_token(id: &str, secret: Digest) -> Command {
 }
 
 impl Rig {
-    /// A cluster of this many nodes, of which only the first has a member.
+    /// Forms a cluster with this many nodes and one token per role. Only the first node has a
+    /// running member.
     pub async fn of(nodes: u64) -> Self {
         Self::with_voters_max(nodes, 5).await
     }
@@ -128,7 +132,7 @@ impl Rig {
             token: None,
             version: None,
         };
-        // Through the replica, so that the log's wall clock is the host's.
+        // Submit through the replica, so that the replicated wall clock starts at the host's time.
         let replica = rig.member_service.replica();
         let formed = replica
             .submit(replica.own(Command::FormCluster(founder)))
@@ -167,7 +171,7 @@ impl Rig {
         }
     }
 
-    /// All of these, many at once; none may be refused.
+    /// Appends the submissions concurrently and asserts that none is rejected.
     pub async fn must_all(&self, submissions: impl Iterator<Item = Submission>) {
         let put = |submission: Submission| async move { self.append(&submission).await };
         let outcomes = stream::iter(submissions).map(put);
@@ -181,7 +185,7 @@ impl Rig {
         self.state().nodes[&name(number)].clone()
     }
 
-    /// A report of a node's host about its newest generation.
+    /// Builds the next report of a node's host for its latest generation.
     pub fn report(&self, number: u64, database: Database, report: Report) -> Observation {
         let node = self.node(number);
         Observation {
@@ -212,7 +216,7 @@ impl Rig {
         self.must(ME, execute).await;
     }
 
-    /// Three nodes and a plan over them that waits to be executed.
+    /// Three nodes and a plan for them that has not been executed.
     pub async fn pending() -> Self {
         Self::pending_as(Strategy::default()).await
     }
@@ -233,7 +237,8 @@ impl Rig {
         rig
     }
 
-    /// Every node has the new binary and its rollback.
+    /// A running plan in which every node has staged the new binary and reported its rollback
+    /// target.
     pub async fn staged() -> Self {
         Self::staged_as(Strategy::default()).await
     }
@@ -257,6 +262,7 @@ impl Rig {
         }
     }
 
+    /// Builds a grant to update a node, with evidence that the listed nodes are healthy.
     pub fn grant(&self, number: u64, seen: &[u64]) -> Grant {
         let evidence = seen.iter().map(|number| Evidence {
             node: name(*number),
@@ -274,7 +280,7 @@ impl Rig {
         }
     }
 
-    /// The second node is in hand.
+    /// A running plan in which the leader has granted the second node's update.
     pub async fn granted() -> Self {
         let rig = Self::staged().await;
         rig.must(ME, Command::Grant(rig.grant(2, &[1, 2, 3]))).await;
@@ -289,7 +295,7 @@ impl Rig {
         }
     }
 
-    /// The second node is in hand, and its host has begun.
+    /// Like `granted`, and the second node's host also holds a drain permit.
     pub async fn permitted() -> Self {
         let rig = Self::granted().await;
         let permit = Command::AcceptPermit(AcceptPermit {
@@ -300,7 +306,7 @@ impl Rig {
         rig
     }
 
-    /// The leader has just heard every host, and each said that its database is well.
+    /// Gives the leader a fresh, healthy sample from every host.
     pub fn hear(&self) {
         let state = self.state();
         for node in state.nodes.values().cloned() {
@@ -349,7 +355,7 @@ pub fn token(id: &str, secret: &str, grants: Permission) -> Command {
     })
 }
 
-/// Without a moment of its own: neither clock moves by it.
+/// Builds a submission that advances neither replicated clock.
 pub fn submission(member: MemberId, command: Command) -> Submission {
     Submission {
         elapsed_ms: 0,
@@ -362,6 +368,7 @@ pub fn submission(member: MemberId, command: Command) -> Submission {
     }
 }
 
+/// Builds a submission with an idempotency key.
 pub fn keyed(member: MemberId, command: Command, key: &str) -> Submission {
     Submission {
         request: Some(RequestKey {

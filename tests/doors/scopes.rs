@@ -1,4 +1,4 @@
-//! What is refused of scopes, holds and drains.
+//! Rejection cases for scopes, holds and drains. `main.rs` runs them over HTTP.
 
 use aegis_updates::machine::commands::{Command, HoldRolls};
 use serde_json::json;

@@ -1,4 +1,5 @@
-//! Another process of the cluster, as far as a certificate can tell: it asks and serves nothing.
+//! A second Raft member that tests use only as a client, to call the member listener with a chosen
+//! certificate.
 
 use std::sync::{Arc, OnceLock};
 
@@ -18,11 +19,13 @@ pub struct Stranger {
     _dir: TempDir,
 }
 
-/// Holds a certificate of the cluster's own authority for member `id`, and knows the first member's address.
+/// Starts a peer with a certificate from `authority` for member `id` of the test cluster. `peer` is
+/// the address of the member under test.
 pub async fn stranger(id: u64, authority: &Authority, peer: &str) -> Stranger {
     certified_stranger(id, CLUSTER, authority, peer).await
 }
 
+/// Like `start_peer`, but the certificate names the given cluster.
 pub async fn certified_stranger(
     id: u64,
     cluster: &str,

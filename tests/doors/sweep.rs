@@ -1,5 +1,7 @@
-//! Every command, in many forms, against clusters at many stages: whatever is refused has changed nothing,
-//! whichever of a refusal's ways was taken, and nothing that is refused was thought impossible.
+//! Applies many variants of every command to cluster states at many stages.
+//!
+//! Whichever code path rejects a command, the state must be unchanged, and the rejection must not
+//! be `Refusal::Internal`, which signals a broken invariant.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,7 +34,7 @@ pub fn nodes() -> Vec<NodeName> {
     [1, 2, 3, 9].map(name).to_vec()
 }
 
-/// The newest generation that this node was given, the one before and the one after.
+/// Returns the node's latest generation, the previous one and the next one.
 fn generations(state: &State, node: &NodeName) -> Vec<Generation> {
     let newest = state.nodes.get(node).map(|node| node.generation);
     let newest = newest.unwrap_or(Generation {
@@ -237,7 +239,7 @@ fn grants(plan: PlanId, revision: u64, node: &NodeName, after: Generation) -> Ve
     commands
 }
 
-/// Clusters at the stages that commands are about.
+/// Returns a labelled cluster state for each stage of a plan.
 async fn stages() -> Vec<(&'static str, State)> {
     let mut stages = Vec::new();
     for (stage, rig) in [
@@ -252,9 +254,9 @@ async fn stages() -> Vec<(&'static str, State)> {
         stages.push((stage, (*rig.state()).clone()));
         rig.end().await;
     }
-    // Each with one thing more, done by what is accepted there.
+    // Derive more stages by applying one further command wherever it is accepted.
     let [trust, quarantine, ..] = &of_releases()[..] else {
-        unreachable!("it has more");
+        unreachable!("the list starts with the trust and quarantine commands");
     };
     let more = [
         ("trusting", trust.clone()),
@@ -300,8 +302,8 @@ fn put(state: &mut State, member: MemberId, command: &Command) -> Result<(), Ref
     outcome.result.map(|_| ())
 }
 
-/// But for what also a refused command moves: the clock, the applied index, the term that was entered.
-/// Requests came without keys here.
+/// Compares two states, ignoring what even a rejected command advances: the clock, the applied
+/// index and the term. Idempotency keys are compared, because these commands carry none.
 fn is_same(one: &State, other: &State) -> bool {
     let State {
         head,
@@ -338,7 +340,7 @@ fn is_same(one: &State, other: &State) -> bool {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn whatever_is_refused_has_changed_nothing_and_was_not_thought_impossible() {
     let (mut tried, mut refused) = (BTreeSet::new(), BTreeSet::new());
-    // One of each sort is enough to see what is wrong.
+    // Keep one example per command and message, which is enough to diagnose a failure.
     let mut wrong = BTreeMap::new();
     for (stage, state) in stages().await {
         let commands = [
@@ -372,6 +374,7 @@ async fn whatever_is_refused_has_changed_nothing_and_was_not_thought_impossible(
     let wrong: Vec<_> = wrong.into_values().collect();
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
     assert_eq!(tried, Command::NAMES.iter().copied().collect());
-    // Most refusals come by more than one way; those of the table above are each met at least once.
+    // Check that the sweep reaches a broad range of rejections. The table in `main.rs` covers each
+    // one at least once.
     assert!(refused.len() >= 30, "{refused:?}");
 }

@@ -1,4 +1,5 @@
-//! The cluster version at a member's own doors: a joiner that cannot be at it, and a raise to where it is.
+//! Tests the cluster version: joining with a build that does not support it, and finalizing at the
+//! current version.
 
 use aegis_updates::base::digest::Digest;
 use aegis_updates::base::version::{Cluster, Supported};

@@ -1,4 +1,5 @@
-//! What clients that wait for a plan cost everybody's entries: `cargo xtask measure watchers`.
+//! Measures how much clients that watch a plan reduce the log's write throughput. Run it with
+//! `cargo xtask measure watchers`.
 
 use std::time::Duration;
 
@@ -15,17 +16,17 @@ use super::rig::{ME, Rig};
 use super::scene::{PLAN, spec, token};
 
 const NODES: u64 = 1_000;
-/// Clients of the command line, and open pages.
+/// The loads to measure, as pairs of CLI watchers and open web pages.
 const WATCHERS: [(usize, usize); 4] = [(0, 0), (1, 0), (100, 0), (0, 100)];
-/// Each number of watchers has its turn in each round, so that a slower minute of the host is everybody's.
+/// Every round measures every load, so that a slow period on the machine affects them equally.
 const ROUNDS: usize = 5;
 const CLIENTS: usize = 64;
-/// Of entries, by each client.
+/// The number of create-and-revoke pairs that each client appends.
 const PAIRS: usize = 40;
-/// What an open page asks, and how often, while something is rolled.
+/// The paths that an open web page polls during a roll.
 const PAGE: [&str; 2] = ["/summary", "/journal?order=newest&limit=100&plan=p-1"];
 const LAP: Duration = Duration::from_secs(2);
-/// Until all of them are connected and wait.
+/// Time for all watchers to connect before a measurement starts.
 const SETTLE: Duration = Duration::from_millis(500);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -62,7 +63,8 @@ async fn watchers() {
     rig.end().await;
 }
 
-/// From now on; they end when the set is dropped. Watchers do by turns as `execute --wait` and `plan watch` do.
+/// Starts the watchers and pages, which run until the returned set is dropped. Watchers alternate
+/// between the requests of `execute --wait` and `plan watch`.
 fn watch(rig: &Rig, (watchers, pages): (usize, usize), newest: u64) -> JoinSet<()> {
     let mut watching = JoinSet::new();
     for number in 0..pages {
@@ -87,13 +89,18 @@ fn watch(rig: &Rig, (watchers, pages): (usize, usize), newest: u64) -> JoinSet<(
         let api = rig.api.clone();
         watching.spawn(async move {
             let answer = ask.send(&api).await;
-            panic!("the plan does not end: {} {}", answer.status, answer.text());
+            panic!(
+                "the watch ended although the plan is still running: {} {}",
+                answer.status,
+                answer.text()
+            );
         });
     }
     watching
 }
 
-/// Clients that each make a token and revoke it again, by turns; nothing piles up.
+/// Returns the entries committed per second. Each client repeatedly creates a token and revokes it,
+/// so the state does not grow.
 async fn rate(rig: &Rig) -> f64 {
     let client = |client: usize| async move {
         let id = format!("measured-{client}");

@@ -1,4 +1,5 @@
-//! What a client is told when nothing came of its write: the server's own word, unless a try was lost before.
+//! Tests the client's retries against stub servers. A failed write reports the server's error,
+//! unless an earlier attempt had an unknown outcome.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -15,10 +16,12 @@ use tokio::net::TcpListener;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-/// A member without a leader looks for one for a while before it says so.
+/// The stub's response delay. A real member also waits for a leader before it reports that there is
+/// none.
 const TAKES: Duration = Duration::from_millis(400);
 
-/// Posts to a member that answers with these codes, one after the other, and stays with the last.
+/// Posts to a stub that responds with these error codes in order, repeating the last, and returns
+/// the client's error.
 async fn told(codes: &'static [&'static str], timeout: Duration) -> Error {
     let asked = Arc::new(AtomicUsize::new(0));
     let answer = move || {
@@ -48,8 +51,8 @@ async fn told(codes: &'static [&'static str], timeout: Duration) -> Error {
     let client = client.expect("a client");
     let outcome = client.post::<Done>("/plans/p-1/pause", &Nothing {}).await;
     stop.cancel();
-    serving.await.expect("it ends");
-    outcome.expect_err("nobody leads")
+    serving.await.expect("the server task stops");
+    outcome.expect_err("the stub only returns errors")
 }
 
 fn code(error: &Error) -> &str {
@@ -59,16 +62,18 @@ fn code(error: &Error) -> &str {
     }
 }
 
-/// Nothing was changed, and nothing else is said.
+/// The write had no effect, so the client must report the server's error instead of an unknown
+/// outcome.
 #[tokio::test]
 async fn lost_or_refused_the_server_s_own_word_is_repeated() {
-    // Enough for one answer and a part of the next.
+    // The timeout expires while a retry is in flight.
     let error = told(&["no_leader"], TAKES * 9 / 4).await;
     assert_eq!(code(&error), "no_leader", "{error}");
     assert!(error.to_string().contains("the member's own word"));
 }
 
-/// Of the first try nobody knows; that the second changed nothing says nothing of the first.
+/// The first attempt may have been applied. A later attempt that had no effect does not rule that
+/// out.
 #[tokio::test]
 async fn a_doubt_is_not_covered_by_a_later_refusal() {
     for later in [
@@ -80,7 +85,7 @@ async fn a_doubt_is_not_covered_by_a_later_refusal() {
     }
 }
 
-/// `frozen_endpoint`: it takes connections, as the kernel does for a process that stands still, and says nothing.
+/// The first endpoint accepts connections but never responds, like a stopped process.
 #[tokio::test]
 async fn frozen_endpoint_a_frozen_member_leaves_the_others_their_share_of_the_time() {
     let frozen = TcpListener::bind("127.0.0.1:0").await.expect("a port");
@@ -101,7 +106,7 @@ async fn frozen_endpoint_a_frozen_member_leaves_the_others_their_share_of_the_ti
         .expect("a client")
         .ask("/whoami")
         .await
-        .expect("heard");
+        .expect("the second endpoint responds");
     assert!(told.changed);
     stop.cancel();
     serving.await.expect("it ends");

@@ -1,4 +1,5 @@
-//! Answers as they are, against their description: nothing is missing, nothing is more than was said.
+//! Validates real responses against the OpenAPI document. No documented field may be missing, and
+//! no other field may appear.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::{Face, PREFIX, plan_body};
 
-/// The method, the path as the description has it and as it is asked for, and the body.
+/// The requests to check: method, path pattern in the document, actual path and body.
 const ASKED: &[(&str, &str, &str, &str)] = &[
     ("POST", "/tokens", "/tokens", r#"{"role":"viewer"}"#),
     ("POST", "/tokens", "/tokens", r#"{"role":"nobody"}"#),
@@ -65,7 +66,7 @@ async fn answers_are_as_described() {
     }
 }
 
-/// Whatever state a plan's node is in, the answer is as described, and no state is described that none is in.
+/// The response matches its schema for every node status, and the schema lists no other status.
 #[tokio::test]
 async fn a_plan_is_as_described_in_every_state_of_its_nodes() {
     let face = Face::new();
@@ -88,7 +89,7 @@ async fn a_plan_is_as_described_in_every_state_of_its_nodes() {
         }
         let shown = &told.body["plan"]["nodes"][0]["status"];
         assert_eq!(&told.body["plan"]["node_statuses"]["node-1"], shown);
-        seen.insert(shown.as_str().expect("a word").to_owned());
+        seen.insert(shown.as_str().expect("a string").to_owned());
     }
     let listed = &document["components"]["schemas"]["NodeStatus"]["enum"];
     let listed: BTreeSet<String> = serde_json::from_value(listed.clone()).expect("a list");
@@ -120,6 +121,7 @@ fn states() -> Vec<Status> {
     states
 }
 
+/// A minimal JSON Schema validator for the keywords that the OpenAPI document uses.
 struct Described<'a> {
     document: &'a Value,
 }
@@ -163,7 +165,8 @@ impl Described<'_> {
         }
     }
 
-    /// All that is described, and no more, unless any name may stand there.
+    /// Checks that an object has exactly the documented properties. If the schema is a map, checks
+    /// only the values.
     fn fields(
         &self,
         schema: &Value,

@@ -1,4 +1,5 @@
-//! A cluster of three in memory: the real `apply` over one state, without log, clock or network.
+//! An in-memory `Service` for API tests. It runs the real `apply` on a single state, without a Raft
+//! log, clock or network.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -41,18 +42,18 @@ struct Inner {
     state: State,
     journal: Vec<Record>,
     unavailable: Option<Unavailable>,
-    /// How it is from the end of the next write on.
+    /// The value that `unavailable` takes after the next write.
     then: Option<Unavailable>,
     own_wall_ms: u64,
 }
 
 const ME: MemberId = MemberId(1);
 const FORMED_WALL_MS: u64 = 1_795_000_000_000;
-/// How long the tokens of [`Core::formed`] are good.
+/// The lifetime of the tokens that `InMemoryService::formed` creates.
 pub const TTL_MS: u64 = 1_000_000;
 
 impl Core {
-    /// Formed, with one node and a token for every role, whose secret is `secret_of`.
+    /// Creates a cluster with one node and one token per role. `secret_of` returns the secrets.
     pub fn formed() -> Arc<Self> {
         let core = Arc::new(Self {
             inner: Mutex::new(Inner {
@@ -80,22 +81,22 @@ impl Core {
         core
     }
 
-    /// From now on nobody leads.
+    /// Makes writes and linearizable reads fail for this reason.
     pub fn lose(&self, how: Unavailable) {
         self.locked().unavailable = Some(how);
     }
 
-    /// Time passes on this host, and nothing is appended.
+    /// Advances the host's wall clock without appending an entry.
     pub fn pass(&self, ms: u64) {
         self.locked().own_wall_ms += ms;
     }
 
-    /// As [`Core::lose`], from the end of the next write on.
+    /// Like `set_unavailable`, but takes effect after the next write.
     pub fn lose_after_a_write(&self, how: Unavailable) {
         self.locked().then = Some(how);
     }
 
-    /// Every node of every plan is in this state from now on.
+    /// Sets the status of every node in every plan.
     pub fn put_nodes_into(&self, status: &Status) {
         let mut inner = self.locked();
         let plans = inner.state.plans.values_mut();
@@ -104,7 +105,7 @@ impl Core {
         }
     }
 
-    /// Everything that a refused request must leave as it was.
+    /// Returns the number of journal records, which a rejected request must not change.
     pub fn journal_length(&self) -> usize {
         self.locked().journal.len()
     }
@@ -235,7 +236,7 @@ impl Service for Core {
         ready(Ok(Some(archive))).boxed()
     }
 
-    /// What has a digest of its own.
+    /// Verifies the upload against its digest, then discards it.
     fn keep_artifact(
         &self,
         sha256: Digest,
@@ -249,7 +250,7 @@ impl Service for Core {
         kept.boxed()
     }
 
-    /// 1.2.0 was signed, and 1.3.0 revoked since.
+    /// Lists two signed releases: 1.2.0, and 1.3.0, which is revoked.
     fn read_repository(
         &self,
         repository: Repository,

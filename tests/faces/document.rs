@@ -1,5 +1,5 @@
-//! The API's description of itself: it has every route, refers to nothing that is not there, and names what the plans
-//! have.
+//! Tests the OpenAPI document: it lists every route, its references resolve, and its enums match
+//! the plan types.
 
 use std::collections::BTreeSet;
 
@@ -93,15 +93,18 @@ async fn closed_lists_are_described_as_they_are() {
     assert_eq!(listed("PlanStatus"), statuses.collect());
 }
 
-/// Routes are added to a router in few places only: from the table, its description and the web page's files, which tell
-/// nothing of the cluster; and the probes.
+/// Only two files may register routes: `router.rs` (the route table, the OpenAPI document and the
+/// web page's static files, which reveal nothing about the cluster) and `probes.rs`.
 #[test]
 fn no_route_is_added_beside_the_table() {
     let source = concat!(env!("CARGO_MANIFEST_DIR"), "/src/http");
     let mut added = Vec::new();
     for file in std::fs::read_dir(source).expect("the source is there") {
         let path = file.expect("an entry").path();
-        assert!(path.is_file(), "{path:?} is not looked into");
+        assert!(
+            path.is_file(),
+            "this test does not scan the subdirectory {path:?}"
+        );
         let text = std::fs::read_to_string(&path).expect("a source file");
         let ways = [".route(", ".route_service(", ".nest", ".merge("];
         let count: usize = ways.iter().map(|way| text.matches(way).count()).sum();

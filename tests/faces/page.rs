@@ -1,4 +1,5 @@
-//! The web page's files and its sign-in: what a browser may do with the cookie that it holds.
+//! Tests the web page's static files, its sign-in, and what a browser may do with the session
+//! cookie.
 
 use std::time::Duration;
 
@@ -23,7 +24,8 @@ const HERE: Header = ("origin", "http://localhost:7460");
 const PAGE: Header = ("x-aegis-updates", "page");
 
 impl Face {
-    /// `/` is the page, any other path the API's.
+    /// Sends a request with these headers. `/` is the web page, and any other path is relative to
+    /// the API prefix.
     async fn browses(&self, method: &str, path: &str, headers: &[Header<'_>]) -> Response<Body> {
         let prefix = if path == "/" { "" } else { PREFIX };
         let mut request = Request::builder()
@@ -40,7 +42,7 @@ impl Face {
         self.browses(method, path, headers).await.status().as_u16()
     }
 
-    /// The cookie as it is sent back, and its attributes.
+    /// Signs in as an operator, and returns the cookie's `name=value` pair and its attributes.
     async fn signs_in(&self, origin: Header<'_>) -> (String, String) {
         let token = format!("Bearer {}", secret_of(Role::Operator));
         let headers = [HOST, origin, ("authorization", &token)];
@@ -108,7 +110,10 @@ async fn a_cookie_is_no_token_and_ends_with_its_session_or_its_token() {
     assert_eq!(stream.status(), StatusCode::OK);
     assert_eq!(face.status("DELETE", "/session", &first).await, 200);
     assert_eq!(face.status("GET", "/whoami", &first).await, 401);
-    assert!(stream.body_mut().frame().await.is_none(), "it goes on");
+    assert!(
+        stream.body_mut().frame().await.is_none(),
+        "the stream is still open after sign-out"
+    );
 
     assert_eq!(face.status("GET", "/whoami", &second).await, 200);
     let who = face.ask(Some(Role::Operator), "GET", "/whoami", "").await;

@@ -1,5 +1,7 @@
-//! What a request need not say of a release: its digest, where `SHA256SUMS` lies beside the file; its URL, where the
-//! cluster knows one.
+//! Tests how the API resolves a release from a partial request, and tests uploads and quarantine.
+//!
+//! The digest may be omitted if a `SHA256SUMS` file is published beside the binary. The URL may be
+//! omitted if the cluster already knows one.
 
 use aegis_updates::access::principal::Role;
 use aegis_updates::base::digest::Digest;
@@ -66,7 +68,8 @@ async fn a_version_alone_comes_from_the_release_source() {
     );
     assert_eq!(body["plan"]["sha256"], digest(URL));
 
-    // What an earlier plan took comes before what the source says now, but for another digest.
+    // An earlier plan's release takes precedence over the release source, unless the request gives
+    // another digest.
     let other = json!({ "version": "1.2.0", "sha256": "0".repeat(64) });
     let (status, body) = created(&face, other).await;
     assert_eq!(
@@ -110,7 +113,7 @@ async fn with_a_trusted_repository_only_what_it_signed_is_rolled() {
             (absent.0, &absent.1["code"]),
             (422, &json!("release_refused"))
         );
-        // A host that runs others by its own configuration may be asked to.
+        // An unsigned release is accepted only if the host's own configuration allows it.
         let unsigned = json!({ "version": "1.4.0", "binary_url": URL });
         let (status, _) = created(&face, unsigned).await;
         assert_eq!(status, if lax { 201 } else { 422 });

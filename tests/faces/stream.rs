@@ -1,4 +1,4 @@
-//! A route says how it takes the body of its request, and may do so while it still arrives.
+//! Tests that a route can read its request body as a stream and respond before the body ends.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -17,7 +17,7 @@ use tokio::time::{Instant, timeout};
 
 use super::Face;
 
-/// The body as it comes.
+/// A request body that is passed to the handler unbuffered.
 struct Parts(Body);
 
 impl RequestBody for Parts {
@@ -57,7 +57,7 @@ async fn a_route_can_answer_before_its_body_has_ended() {
         uri: Uri::from_static("/parts"),
         params: BTreeMap::new(),
         headers: HeaderMap::new(),
-        query: Query::of("", &route).expect("there is none"),
+        query: Query::of("", &route).expect("an empty query is valid"),
         reason: None,
         request: None,
     };
@@ -65,6 +65,6 @@ async fn a_route_can_answer_before_its_body_has_ended() {
     let endless = stream::iter([first]).chain(stream::pending());
     let answer = (route.handle)(call, Body::from_stream(endless));
     let answer = timeout(Duration::from_secs(10), answer).await;
-    let answer = answer.expect("the rest is not waited for");
+    let answer = answer.expect("the handler does not wait for the rest of the body");
     assert_eq!(answer.expect("a success").status(), 200);
 }

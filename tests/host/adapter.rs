@@ -1,4 +1,5 @@
-//! The Aegis adapter against reference nodes, which answer as the real server does.
+//! Tests the database adapters and health checks against reference nodes, test servers that respond
+//! like `aegis-server`.
 
 use std::time::Duration;
 
@@ -60,7 +61,10 @@ async fn health_is_what_the_node_says_in_known_words_and_nothing_else() {
     let release = mint(directory.path());
     let place = Place::new(directory.path(), "n1");
     let adapter = adapter(&place, None);
-    assert!(!adapter.health().await.healthy, "nobody answers");
+    assert!(
+        !adapter.health().await.healthy,
+        "the node is not running yet"
+    );
     let _node = place.start_healthy(&release.path).await;
     let sample = adapter.health().await;
     assert_eq!(
@@ -94,7 +98,7 @@ async fn a_drain_is_told_to_the_others_and_undone_by_a_heartbeat() {
     let adapter = adapter(&places[0], None);
     let other = peer(&places[1]);
     wait_seen(&adapter, &other, |seen| seen.online).await;
-    // Told again and again, as the executor does: a heartbeat may undo the mark at once.
+    // Repeat the drain, as the executor does, because a heartbeat can clear the mark immediately.
     let marked = wait_for(PATIENCE, "the mark is seen", async || {
         adapter.drain(std::slice::from_ref(&other)).await.unwrap();
         let seen = adapter.peer_view(&other).await.unwrap();
@@ -106,7 +110,8 @@ async fn a_drain_is_told_to_the_others_and_undone_by_a_heartbeat() {
 
     // The node rejects a drain mark for itself. The call is best effort, so that is no error.
     adapter.drain(&[peer(&places[0])]).await.unwrap();
-    // One that does not list the node sends nobody there: databases that must sign in refuse each other's greetings.
+    // A peer that does not list the node routes no clients to it, so this is no error. It happens
+    // when databases require a login and reject each other's join requests.
     let stranger = Place::new(directory.path(), "n9");
     let _stranger = stranger.start_healthy(&release.path).await;
     adapter.drain(&[peer(&stranger)]).await.unwrap();
@@ -114,7 +119,7 @@ async fn a_drain_is_told_to_the_others_and_undone_by_a_heartbeat() {
         name: "gone".to_owned(),
         address: crate::support::ports::lease().address(),
     };
-    // A host that is off at that moment sends no client anywhere, and no update fails by it.
+    // An offline peer routes no clients either, so it must not fail the update.
     adapter.drain(&[nobody, other]).await.unwrap();
 }
 

@@ -1,4 +1,5 @@
-//! Releases that builders certify: whose word counts, and what a forger or a careless team tries.
+//! Tests build certificates: signed statements in which a builder attests that it built a binary
+//! from a given source. Covers which certificates count, and forged or conflicting ones.
 
 use std::fs;
 use std::num::NonZeroUsize;
@@ -19,7 +20,7 @@ use super::threats::{NOW, World, binary, manifest};
 
 pub const SOURCE: (&str, &str) = ("https://source.example/aegis", "0a1b2c3d");
 
-/// A host that asks for two of three builders.
+/// Creates a fixture whose host requires certificates from two of three builders.
 pub async fn world() -> World {
     let world = World::new().await;
     let keys = ["ci", "lab", "friend"].map(|name| world.path(name));
@@ -35,7 +36,8 @@ fn asking(builders: Vec<PathBuf>, needed: Option<usize>) -> Reach {
     }
 }
 
-/// The word of `builder`, signed with the key of `by`, that it built a file with this content.
+/// Creates a certificate, signed with the key named `by`, that `builder` built a file with this
+/// content.
 pub async fn word(world: &World, by: &str, builder: &str, content: &str) -> Certificate {
     let built = world.path("built");
     fs::write(&built, content).unwrap();
@@ -43,6 +45,7 @@ pub async fn word(world: &World, by: &str, builder: &str, content: &str) -> Cert
     certified.unwrap()
 }
 
+/// Publishes a release with these certificates and returns whether the host accepts it.
 pub async fn judged(
     world: &World,
     version: &str,
@@ -87,7 +90,7 @@ async fn one_builder_counted_twice_is_one() {
     }
 }
 
-/// The same file from two commits: nobody can say which of them anybody should read.
+/// If the certificates name different commits, it is unclear which source should be audited.
 #[tokio::test]
 async fn builders_of_different_sources_do_not_count_together() {
     let world = world().await;
@@ -107,7 +110,8 @@ async fn builders_of_different_sources_do_not_count_together() {
     assert!(said.contains("for the same source"), "{said}");
 }
 
-/// One of the two files holds what is not in the source.
+/// If one source yields two different binaries, one of them contains something that is not in the
+/// source.
 #[tokio::test]
 async fn equivocating_builders_block_the_release() {
     let world = world().await;
@@ -126,7 +130,7 @@ async fn equivocating_builders_block_the_release() {
         said.starts_with("https://friend.example built a different binary"),
         "{said}"
     );
-    // Whoever signs releases is told before.
+    // The publisher gets an error already when signing the release.
     let manifest = Manifest {
         certificates: vec![friend],
         ..manifest("1.1.0")
@@ -138,7 +142,7 @@ async fn equivocating_builders_block_the_release() {
     );
 }
 
-/// A signature stands for the bytes that were signed, as what they were signed.
+/// A signature covers both the payload and its type.
 #[tokio::test]
 async fn a_payload_or_its_type_swapped_under_a_signature() {
     let world = world().await;
@@ -161,7 +165,7 @@ async fn a_payload_or_its_type_swapped_under_a_signature() {
     }
 }
 
-/// A statement that names two files under one key: each reader would take another for the one that was built.
+/// With a duplicate JSON key, different parsers could disagree about which file was built.
 #[tokio::test]
 async fn duplicate_keys_make_a_statement_worth_nothing() {
     let world = world().await;
@@ -234,7 +238,7 @@ async fn certificates_of_another_implementation_count_and_it_reads_ours() {
     assert_eq!(read, binary("1.1.0").digest.to_string());
 }
 
-/// Where a host names verifiers, one of them must have seen evidence for this very file.
+/// If a host configures enclave verifiers, one of them must have attested this exact file.
 #[tokio::test]
 async fn built_in_an_enclave_says_a_verifier_whom_the_host_names() {
     let world = World::new().await;
@@ -269,7 +273,7 @@ async fn built_in_an_enclave_says_a_verifier_whom_the_host_names() {
     assert_eq!(judged(&world, "1.1.0", vec![word]).await, Ok(()));
 }
 
-/// The database that runs says 0.9.0.
+/// The fixture reports that the database runs 0.9.0.
 #[tokio::test]
 async fn a_release_that_needs_another_before_it_says_which() {
     let world = World::new().await;

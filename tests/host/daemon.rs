@@ -1,4 +1,5 @@
-//! The driver with its real effects beside a real database: what a daemon does on its host without being told.
+//! Runs the agent's driver with the real executor and a real database, to test that it replaces a
+//! dead supervisor without an instruction from the cluster.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -71,7 +72,7 @@ async fn supervisor_dies() {
 
     kill(before);
     let killed = Instant::now();
-    host.wait_status("another supervisor", |status| {
+    host.wait_status("a new supervisor runs", |status| {
         status.supervisor_pid != before
     })
     .await;
@@ -81,7 +82,7 @@ async fn supervisor_dies() {
         running,
         "the database was not touched"
     );
-    let told = wait_for(PATIENCE, "the log is told", async || {
+    let told = wait_for(PATIENCE, "the agent reports the recovery", async || {
         let reports = log.reports.lock().unwrap();
         reports.iter().find_map(|seen| match &seen.report {
             Report::Noticed(Notice::ActedIsolated { detail }) => Some(detail.clone()),

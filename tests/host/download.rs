@@ -1,4 +1,5 @@
-//! Downloads from an origin that is honest, broken or hostile (QUALITY F18).
+//! Tests binary downloads from working, broken and malicious origin servers, and from other
+//! members.
 
 use std::fs;
 use std::path::Path;
@@ -39,7 +40,7 @@ async fn fetch(url: &str, directory: &Path, limits: &Limits) -> Result<Downloade
     download_binary(&client, url, directory, &Digest::of(&bytes()), limits).await
 }
 
-/// What the directory holds under a digest's name.
+/// Counts the completed downloads, which are the files named by a digest.
 fn finished(directory: &Path) -> usize {
     let entries = fs::read_dir(directory).unwrap();
     entries
@@ -158,7 +159,7 @@ async fn a_size_announced_beyond_the_limit_is_refused_before_a_byte_is_kept() {
     let error = fetch(&url, directory.path(), &small).await.unwrap_err();
     assert!(matches!(error, Error::TooLarge { .. }), "{error:?}");
 
-    // Reading it would take longer than the deadline.
+    // Reading this file would exceed the deadline, so it must be rejected by its size alone.
     let huge = Limits {
         size_max: 1 << 40,
         deadline: Duration::from_millis(500),
@@ -234,7 +235,8 @@ async fn a_file_url_needs_an_entry_of_its_own() {
     assert_eq!(error.code(), "url_not_allowed", "{error:?}");
 }
 
-/// From another member, whatever the others do; the origin is the last resort.
+/// The host tries the other members first, and uses the origin only if none returns the right
+/// bytes.
 #[tokio::test]
 async fn a_member_that_gives_wrong_bytes_is_left_out() {
     let origin = Origin::start().await;
@@ -255,7 +257,8 @@ async fn a_member_that_gives_wrong_bytes_is_left_out() {
     }
 }
 
-/// It waited for itself without end.
+/// The member that received the upload has pruned it. It must ask the other members instead of
+/// waiting for itself forever.
 #[tokio::test]
 async fn what_a_person_sent_and_its_member_pruned_comes_from_whoever_kept_it() {
     let client = client(&["upload://"]);

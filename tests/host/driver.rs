@@ -1,5 +1,7 @@
-//! The driver between the host's machine and its effects: nothing is done that the ledger on disk does not
-//! hold yet, and nothing is said that it does not hold either.
+//! Tests the driver, which runs the host state machine's actions (`Effect`), against a model host.
+//!
+//! The ledger is the host's durable record of its progress. The driver must persist it before
+//! performing an action or reporting a result.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -25,10 +27,12 @@ use crate::log::Log;
 use crate::support::node::PATIENCE;
 use crate::support::wait::wait_until;
 
-/// A disk and an effect that take a moment, so that what is not waited for comes too early.
+/// The delay of a ledger write. The delays expose a driver that does not wait for a write or an
+/// action.
 const MOMENT: Duration = Duration::from_millis(3);
 
-/// A host whose files and processes are plain values, and which judges what it is told to do.
+/// A host whose files and processes are plain values. It records every action that the ledger on
+/// disk does not contain.
 struct Model {
     log: Arc<Log>,
     switch: Switch,
@@ -37,11 +41,11 @@ struct Model {
 
 struct Inner {
     disk: Ledger,
-    /// No ledger can be written from this effect on.
+    /// Writing the ledger fails with a full disk when it would record this action.
     full_at: Option<&'static str>,
     running: Option<Digest>,
     answers: bool,
-    /// It listens on another port than the daemon was told.
+    /// The database listens on a different port than the daemon is configured to probe.
     elsewhere: bool,
     looks: u32,
     installed: Digest,
@@ -165,7 +169,8 @@ impl HostEffects for Model {
         Box::pin(async move {
             self.inner().is_in_ledger(effect, "before");
             self.inner().effects.push(effect.name());
-            // Longer than the ledger takes: a result that is written too early lies there by then.
+            // Take longer than a ledger write, so that a result persisted too early is on disk by
+            // the next check.
             sleep(5 * MOMENT).await;
             let mut inner = self.inner();
             inner.is_in_ledger(effect, "at the end of");
@@ -255,7 +260,7 @@ async fn the_ledger_on_disk_holds_an_effect_from_before_its_begin_until_after_it
     assert_eq!(inner.disk.flight, None);
 }
 
-/// A wrong port in every host's configuration took all databases from their clients.
+/// Otherwise a wrong port in every host's configuration would drain all databases at once.
 #[tokio::test]
 async fn a_database_that_is_asked_at_the_wrong_port_keeps_its_clients() {
     let model = Model::new();
@@ -265,19 +270,22 @@ async fn a_database_that_is_asked_at_the_wrong_port_keeps_its_clients() {
         let model = model.clone();
         async move { model.drive(stopped).await }
     });
-    wait_until(PATIENCE, "it was looked at", async || {
+    wait_until(PATIENCE, "the database was probed", async || {
         model.inner().looks > 2
     })
     .await;
     assert_eq!(model.switch.now().reason, "as before");
     model.inner().elsewhere = false;
-    wait_until(PATIENCE, "what it says itself counts", async || {
-        model.switch.now().state == State::Drained
-    })
+    wait_until(
+        PATIENCE,
+        "the database's own health check applies",
+        async || model.switch.now().state == State::Drained,
+    )
     .await;
 }
 
-/// On hosts that hide processes, or where the configuration names another file, no daemon finds its database.
+/// The daemon cannot find the process if the host hides processes or the configuration names
+/// another binary.
 #[tokio::test]
 async fn a_database_that_answers_stays_in_the_balancer_though_no_process_is_found() {
     let model = Model::new();
@@ -308,7 +316,7 @@ async fn what_the_ledger_cannot_hold_is_not_done_and_ends_the_daemon() {
         let (_stop, stopped) = watch::channel(false);
         let ended = timeout(PATIENCE, model.drive(stopped)).await.unwrap();
         assert!(ended.unwrap_err().is_disk_full(), "{name}");
-        // What the driver had begun by then would show within this.
+        // Give any action that the driver has already started time to appear.
         sleep(10 * MOMENT).await;
         let done = model.inner().effects.clone();
         assert!(

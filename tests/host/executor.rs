@@ -1,5 +1,8 @@
-//! The executor's work on files: what it reads and when, what it keeps, and how long it may take. A named pipe
-//! is the slow disk: whoever opens or reads it waits for the test, and no signal or timeout ends that.
+//! Tests the executor, which performs the agent's actions: what it reads, what it backs up, and its
+//! timeouts.
+//!
+//! A named pipe simulates a slow disk. Opening or reading it blocks until the test responds, and no
+//! signal or timeout interrupts that.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -41,12 +44,13 @@ struct Host {
 }
 
 impl Host {
-    /// With the old release installed, and no database that runs.
+    /// Creates a host with the old release installed and no database running.
     fn new() -> Self {
         Self::of("127.0.0.1:1")
     }
 
-    /// With a database that answers there, and whose process nobody finds.
+    /// Creates a host whose database is probed at `address`, but has no process that the agent can
+    /// find.
     fn of(address: &str) -> Self {
         let root = tempfile::tempdir().unwrap();
         let place = |name: &str| {
@@ -134,7 +138,7 @@ impl Host {
     async fn run(&self, effect: Effect) -> Result<Gave, Failure> {
         let wanted = Default::default();
         let ended = timeout(PATIENCE, self.executor.run(&effect, &wanted)).await;
-        ended.unwrap_or_else(|_| panic!("{} ignores its time", effect.name()))
+        ended.unwrap_or_else(|_| panic!("{} ignored its timeout", effect.name()))
     }
 }
 
@@ -142,15 +146,16 @@ fn pipe(path: &PathBuf) {
     mknodat(CWD, path, FileType::Fifo, Mode::from_raw_mode(0o700), 0).unwrap();
 }
 
-/// What this process has read so far, in bytes.
+/// Returns the number of bytes that this process has read.
 fn read() -> u64 {
     let text = fs::read_to_string("/proc/self/io").unwrap();
     let line = text.lines().find_map(|line| line.strip_prefix("rchar: "));
     line.unwrap().parse().unwrap()
 }
 
-/// However large the file is: on a disk that reads 50 MB/s, four gigabytes take longer than any lease. `BYTES=n`
-/// tries a file of that size, which is read for real though it holds nothing.
+/// The swap must not read the binary, because at 50 MB/s a 4 GB file takes longer than any permit's
+/// lease. Set `BYTES` to test another size. The file is sparse, but is still read in full when it
+/// is prepared.
 #[tokio::test]
 async fn the_rename_reads_nothing() {
     let bytes = std::env::var("BYTES").map_or(16 << 20, |text| text.parse().unwrap());
@@ -199,7 +204,7 @@ async fn a_slow_disk_ends_the_wait_at_its_time_and_is_not_asked_twice() {
         let late = host.prepare(digest, SHORT).await.unwrap_err();
         assert_eq!(late.kind, FailureKind::TimedOut, "{}", late.detail);
     }
-    // One reader gets it all; a second would take a part, or wait for ever.
+    // Feed the pipe once. A second reader would take part of the data or block forever.
     let fed = tokio::task::spawn_blocking(move || {
         let mut disk = File::options().write(true).open(slow).unwrap();
         disk.write_all(NEW).unwrap();
@@ -218,14 +223,15 @@ async fn a_backup_from_a_slow_disk_ends_at_its_time_too() {
     pipe(&install_path);
     let late = host.back_up(Digest::of(OLD), SHORT).await.unwrap_err();
     assert_eq!(late.kind, FailureKind::TimedOut, "{}", late.detail);
-    // The disk answers, with an error; then with the file.
+    // Unblock the pending read, which fails, and then restore the real file.
     drop(File::options().write(true).open(&install_path).unwrap());
     fs::remove_file(&install_path).unwrap();
     fs::write(&install_path, OLD).unwrap();
     host.back_up(Digest::of(OLD), LONG).await.unwrap();
 }
 
-/// The rollback target was fixed before the plan touched anything: what runs by now may be another.
+/// The rollback target is fixed at preflight, and a different binary may be running by the time of
+/// the backup.
 #[tokio::test]
 async fn only_the_rollback_target_counts_as_kept() {
     let host = Host::new();
@@ -237,14 +243,14 @@ async fn only_the_rollback_target_counts_as_kept() {
         restore: None,
     };
     assert!(host.run(check.clone()).await.is_err());
-    // Once kept it counts, whatever runs.
+    // An existing backup of the target is enough, whichever binary is running.
     let kept = host.places.backups.join(target.to_string());
     fs::write(kept, b"the release that ran at preflight").unwrap();
     host.back_up(target, LONG).await.unwrap();
     host.run(check).await.unwrap();
 }
 
-/// On hosts that hide processes, or where the manager cannot be asked.
+/// This happens if the host hides processes or the process manager cannot be queried.
 #[tokio::test]
 async fn a_database_whose_process_is_not_seen_serves_and_is_left_alone() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

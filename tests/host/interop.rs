@@ -1,4 +1,5 @@
-//! Release repositories that others made, and others who read ours (python-tuf, which `cargo xtask setup` installs).
+//! Tests that python-tuf and this implementation can read each other's release repositories. `cargo
+//! xtask setup` installs python-tuf.
 
 use std::fs;
 use std::path::PathBuf;
@@ -8,7 +9,8 @@ use super::threats::{NOW, World, binary};
 use aegis_updates::agent::trust::make::Workshop;
 use aegis_updates::agent::trust::read::platform;
 
-/// `None`: it is not there.
+/// Runs a subcommand of `other_tuf.py` and returns its output. Returns `None` if python-tuf is not
+/// installed.
 pub fn python(arguments: &[PathBuf], verb: &str) -> Option<String> {
     let python = std::env::var_os("TESTED_PYTHON").map(PathBuf::from);
     let Some(python) = python.filter(|python| python.exists()) else {
@@ -46,7 +48,7 @@ async fn a_repository_of_another_implementation_is_read() {
     let [listed] = &read.releases[..] else {
         panic!("{:?}", read.releases);
     };
-    // Its file lies where the listing says.
+    // The listed URL points to the release's file.
     let at = listed.url.strip_prefix("file://").unwrap();
     assert_eq!(fs::read_to_string(at).unwrap(), "1.0.0");
     assert_eq!(world.admits(&binary("1.0.0")).await, Ok(()));

@@ -1,4 +1,5 @@
-//! What may happen to a host beside its database: the supervisor ends, settings change, somebody installs another file.
+//! Tests how the built-in supervisor handles changes on the host: signals, new settings, an
+//! externally installed binary and a busy port.
 
 use std::fs;
 use std::io::IoSlice;
@@ -48,7 +49,7 @@ async fn daemon_restarted_nothing_that_ends_the_supervisor_ends_the_database() {
     assert_eq!(host.status().await.restarts, 0);
 }
 
-/// As in a container, whose first process takes all others with it.
+/// Foreground mode is for containers, where all processes are killed when PID 1 exits.
 #[tokio::test]
 async fn a_supervisor_in_the_foreground_lets_the_database_save_and_the_next_one_starts_it() {
     let mut host = Host::new(&Recipe::sound("1.0.0"));
@@ -83,7 +84,7 @@ async fn new_arguments_arrive_and_arguments_of_a_release_go_back_with_it() {
     assert_eq!(
         told(status.database.unwrap().pid),
         None,
-        "nobody planned it"
+        "an unplanned restart must not apply new settings"
     );
 
     let release = host.mint(&Recipe::sound("1.1.0"), "release");
@@ -163,7 +164,7 @@ async fn a_database_comes_back_when_who_stopped_it_is_gone() {
         .await;
 }
 
-/// `open_files`, `second_group`: a limit as its daemon could have, and all the groups that were given.
+/// The database gets the hard limit on open files and all of its configured supplementary groups.
 #[tokio::test]
 async fn open_files_and_second_group_are_given_to_the_database() {
     let mut host = Host::new(&Recipe::sound("1.0.0"));
@@ -185,7 +186,7 @@ async fn open_files_and_second_group_are_given_to_the_database() {
     assert_eq!(open_files, most);
 }
 
-/// `read_only_directory`: an error that the daemon tells from a marker that another cluster left.
+/// The daemon must distinguish an unwritable directory from another cluster's ownership marker.
 #[test]
 fn read_only_directory_a_directory_that_takes_no_file_is_told_from_a_foreign_one() {
     let directory = tempfile::tempdir().unwrap();
@@ -200,7 +201,8 @@ fn read_only_directory_a_directory_that_takes_no_file_is_told_from_a_foreign_one
     assert!(require_writable(directory.path()).is_err());
 }
 
-/// As that of a database which the kernel is still ending: killed together with its supervisor, say.
+/// A port can be bound with no owning process while the kernel tears down a killed database. The
+/// test reproduces this by leaving the listener in transit on a Unix socket.
 #[tokio::test]
 async fn a_port_that_no_process_holds_is_waited_for() {
     let host = Host::new(&Recipe::sound("1.0.0"));

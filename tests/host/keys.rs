@@ -1,4 +1,5 @@
-//! Attacks by whoever has a key, or too few of them: what their owner does about it, and what the hosts then refuse.
+//! Tests signing keys for release repositories: signature thresholds, stolen keys, and recovery by
+//! rotating the root.
 
 use std::fs;
 use std::slice::from_ref;
@@ -25,7 +26,7 @@ async fn one_key_counted_twice_is_one() {
     assert!(twice.init(&[one, other], 2, &key, YEAR).await.is_ok());
 }
 
-/// A new root needs two of two keys: whoever has one signs it alone, or twice.
+/// The root needs both of its keys. One signature is not enough, even if it is repeated.
 #[tokio::test]
 async fn key_below_the_threshold_gives_nobody_a_new_root() {
     let world = World::new().await;
@@ -57,7 +58,8 @@ async fn key_below_the_threshold_gives_nobody_a_new_root() {
     }
 }
 
-/// Whoever stole the key of releases shows a repository from before it was replaced, and signs on with it.
+/// An attacker keeps signing with a stolen release key, in a copy of the repository from before the
+/// rotation.
 #[tokio::test]
 async fn revoked_key_a_host_that_followed_a_newer_root_never_goes_back() {
     let world = World::new().await;
@@ -85,7 +87,7 @@ async fn revoked_key_a_host_that_followed_a_newer_root_never_goes_back() {
         root: fs::read_to_string(world.path("stolen/metadata/1.root.json")).unwrap(),
         ..world.pinned("repository")
     };
-    // A host that has not followed the new root yet cannot know.
+    // A host that has not seen the new root cannot detect this.
     let late = Keyring::new(world.path("late"), &Reach::default());
     fs::create_dir(world.path("late")).unwrap();
     for (name, version, keyring, is_right) in [
@@ -105,7 +107,8 @@ async fn revoked_key_a_host_that_followed_a_newer_root_never_goes_back() {
     }
 }
 
-/// Whoever stole the key of releases counts its metadata up as far as they can, so that nothing of its owner's is newer.
+/// Fast-forward attack: an attacker with the release key inflates the metadata versions, so that
+/// the owner's metadata appears older.
 #[tokio::test]
 async fn fast_forward_a_new_root_begins_the_count_anew() {
     let world = World::new().await;
@@ -122,7 +125,7 @@ async fn fast_forward_a_new_root_begins_the_count_anew() {
     let admitted = world.keyring.admits(&old, None, Some(&counted), NOW).await;
     assert!(admitted.is_ok(), "{admitted:?}");
 
-    // Whoever only signs on with that key is not heard any more, by hosts nor by the log.
+    // Both the hosts and the cluster now reject metadata that the owner signs with the same key.
     world.copy("owned", "repository");
     world.sign("repository", &manifest("1.1.0")).await;
     let refused = world.refused().await;
@@ -147,7 +150,8 @@ async fn fast_forward_a_new_root_begins_the_count_anew() {
     assert!(admitted.is_ok(), "{admitted:?}");
 }
 
-/// The log has another file under the name of the root with which this host began. Nobody signed it over.
+/// The cluster state holds a different file under the name of the host's first root. No trusted
+/// root signed it, so the host keeps its own.
 #[tokio::test]
 async fn a_root_that_was_never_followed_is_not_kept() {
     let world = World::new().await;

@@ -1,4 +1,5 @@
-//! The cluster as a host sees it, for tests with one host: a log that accepts every report and every permit.
+//! A fake cluster for single-host tests. It implements the agent's `Link` and accepts every report
+//! and permit request.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -25,9 +26,10 @@ pub struct Log {
     changes: watch::Sender<u64>,
     pub reports: Mutex<Vec<Observation>>,
     pub permits: Mutex<Vec<Permit>>,
-    /// What other members give for any binary, in the order in which they are asked.
+    /// The bytes that each sending member returns for any digest, in the order that the members are
+    /// tried.
     pub shares: Vec<(NodeName, Vec<u8>)>,
-    /// What others have kept of before.
+    /// The binaries that other members still store from earlier rolls.
     pub kept: Vec<(NodeName, Vec<u8>)>,
 }
 
@@ -55,7 +57,7 @@ impl Log {
         }
     }
 
-    /// With no waits but those for evidence.
+    /// Gives the host a new intent (its desired state), with no drain grace, settle or soak time.
     pub fn intend(&self, goal: Goal) {
         self.apply(|applied| {
             applied.generation = applied.generation.next();
@@ -80,6 +82,7 @@ impl Log {
         });
     }
 
+    /// Waits for the host to report the result of its intent.
     pub async fn answer(&self) -> Answer {
         let mut applied = self.applied.subscribe();
         let answered = applied.wait_for(|applied| applied.answered.is_some()).await;

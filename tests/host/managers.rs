@@ -1,5 +1,8 @@
-//! A database that another process manager keeps: the real PM2, and a real systemd as the first process of a namespace.
-//! It keeps its manager, is restarted once by a swap, and comes back by itself.
+//! Tests databases under external process managers: the real PM2, and a real systemd as PID 1 of a
+//! namespace. The database stays under its manager, a swap restarts it once, and the manager
+//! restarts it after a crash.
+//!
+//! Also validates the files in `deploy/`.
 
 use std::fs;
 use std::path::Path;
@@ -19,7 +22,8 @@ use crate::support::wait::{wait_for, wait_until};
 use crate::world::{Host, kill};
 
 const PM2: &str = "TESTED_PM2";
-/// Tells the copy of this test that runs below a systemd of its own.
+/// Environment variable that passes the test directory to the copy of this binary inside the
+/// systemd namespace.
 const WITHIN: &str = "HOST_TEST_SYSTEMD";
 
 fn ran(command: &mut Command) -> Output {
@@ -28,7 +32,8 @@ fn ran(command: &mut Command) -> Output {
     output
 }
 
-/// The swap of a roll, and a crash.
+/// Swaps the binary as a roll does, then kills the database and waits for its manager to restart
+/// it.
 async fn is_swapped_and_comes_back(host: &Host, manager: &Outside) {
     let running = async || manager.running().await.unwrap();
     let first = wait_for(PATIENCE, "it is found", running).await;
@@ -42,7 +47,8 @@ async fn is_swapped_and_comes_back(host: &Host, manager: &Outside) {
     let ready = prepare(&release.path, &host.settings.install_path, &digest);
     apply_binary(&ready.await.unwrap()).await.unwrap();
     manager.stop(PATIENCE, false).await.unwrap();
-    // Asked again after the daemon's death: a second signal would hit the new process.
+    // A restarted daemon repeats the stop. It must not send a second signal, which would hit the
+    // new process.
     manager.stop(PATIENCE, false).await.unwrap();
     let second = manager
         .start(digest, With::Configured { plan: PlanId(1) })
@@ -101,11 +107,11 @@ async fn pm2_runs_it_a_database_under_pm2_stays_there() {
     let manager = Outside::new(kept, path.clone(), host.root.path());
     is_swapped_and_comes_back(&host, &manager).await;
 
-    // Its output goes nowhere from here on, and Aegis then drops what clients write.
+    // Once PM2 is dead, the database's output has no reader, and Aegis then drops client writes.
     let life = manager.running().await.unwrap().unwrap();
     let god = fs::read_to_string(home.join("pm2.pid")).unwrap();
     kill(god.trim().parse().unwrap());
-    wait_until(PATIENCE, "that PM2 is gone is said", async || {
+    wait_until(PATIENCE, "the dead PM2 daemon is reported", async || {
         manager.managed().await.trouble.is_some()
     })
     .await;
@@ -118,7 +124,8 @@ async fn pm2_runs_it_a_database_under_pm2_stays_there() {
     .await;
 }
 
-/// The root stays read-only, but for the test's own directory.
+/// Boots systemd in the namespace. The root file system is read-only, except for the test's
+/// directory.
 const INIT: &str = r#"
 set -e
 mount --make-rprivate /
@@ -164,7 +171,7 @@ async fn a_database_under_systemd_stays_there() {
         command.args(["--target", &init.to_string()]);
         command.args(["--mount", "--pid", "--uts", "--ipc", "--cgroup", "--"]);
         command.args(words).env(WITHIN, directory.path());
-        // There the temporary directory of others is read-only.
+        // The default temporary directory is read-only inside the namespace.
         command.env("TMPDIR", directory.path());
         command.output().ok()
     };
@@ -198,7 +205,7 @@ async fn a_database_under_systemd_stays_there() {
     assert!(ran.status.success() && said.contains("1 passed"), "{ran:?}");
 }
 
-/// Each way in which a unit is started again, or is not.
+/// Covers the `Restart=` policies `always`, `on-failure` and `no`.
 #[tokio::test]
 #[ignore = "a copy of this test runs it below a systemd of its own"]
 async fn below_systemd() {
@@ -243,7 +250,8 @@ async fn below_systemd() {
     }
 }
 
-/// The files that are installed: as strict as systemd can say, and no key that it does not know.
+/// The packaged unit must meet the `systemd-analyze security` threshold and contain no unknown
+/// keys.
 #[test]
 fn the_shipped_unit_is_sound_and_strict() {
     let unit = Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy/systemd/aegis-updates.service");
@@ -265,7 +273,7 @@ fn the_shipped_unit_is_sound_and_strict() {
     );
 }
 
-/// The other files of `deploy/`, read by the programs that they are for.
+/// Validates the other files in `deploy/` with the programs that they configure.
 #[test]
 fn shipped_configurations_are_read_by_their_programs() {
     let deploy = Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy");
@@ -307,7 +315,8 @@ fn shipped_configurations_are_read_by_their_programs() {
     }
 }
 
-/// The containers start this program with words that it knows: all that it misses here is the configuration.
+/// Each container's command line must parse, so the only error is the missing configuration (exit
+/// code 78).
 #[test]
 fn shipped_containers_start_the_program_as_it_is() {
     let compose = Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy/container/compose.yaml");

@@ -1,4 +1,5 @@
-//! Which of the signed releases a cluster is offered: another may take the place of one, or have to come before it.
+//! Tests which signed releases a repository offers to a cluster: superseded releases, required
+//! intermediate versions, cohorts and re-signing.
 
 use aegis_updates::agent::trust::make::Workshop;
 use aegis_updates::releases::manifest::Manifest;
@@ -7,7 +8,7 @@ use semver::Version;
 
 use super::threats::{NOW, World, YEAR, binary, manifest};
 
-/// A host ends what it began with it.
+/// A host still accepts a superseded release, so that it can finish an update in progress.
 #[tokio::test]
 async fn superseded_what_another_takes_the_place_of_is_offered_to_nobody() {
     let world = World::new().await;
@@ -29,7 +30,7 @@ async fn superseded_what_another_takes_the_place_of_is_offered_to_nobody() {
     assert_eq!(world.admits(&binary("1.2.0")).await, Ok(()));
 }
 
-/// A cluster that is too old for the newest is offered what leads there.
+/// A cluster that is too old for the newest release is offered the intermediate one.
 #[tokio::test]
 async fn a_release_that_asks_for_another_before_it_is_offered_after_that_one() {
     let world = World::new().await;
@@ -51,7 +52,7 @@ async fn a_release_that_asks_for_another_before_it_is_offered_after_that_one() {
         .collect();
     assert_eq!(offers, ["1.3.0", "1.1.0"]);
 
-    // Also where nobody else should take it.
+    // This holds even if the intermediate release is superseded.
     let workshop = Workshop::new(world.path("repository"));
     let (old, by) = (Version::new(1, 1, 0), Version::new(1, 3, 0));
     let keys = [world.key("repository")];
@@ -67,7 +68,7 @@ async fn a_release_that_asks_for_another_before_it_is_offered_after_that_one() {
     assert!(read.may_begin(step, ["1.1.0"].into_iter()).is_err());
 }
 
-/// Some clusters take a release first. The others go on with what was there before.
+/// Clusters in the cohort get the release first. The others are still offered the previous one.
 #[tokio::test]
 async fn a_release_for_one_cohort_stands_in_nobody_s_way() {
     let world = World::new().await;
@@ -94,7 +95,7 @@ async fn a_release_for_one_cohort_stands_in_nobody_s_way() {
     assert_eq!(offered(&[], &known), ("1.1.0".to_owned(), None));
     let from = Some(1_798_077_600_000);
     assert_eq!(offered(&["early"], &known), ("1.2.0".to_owned(), from));
-    // Signed again without that word it is for everybody.
+    // Re-signing the release without a cohort offers it to every cluster.
     world.sign("repository", &manifest("1.2.0")).await;
     assert_eq!(
         offered(&[], &world.kept().await),
@@ -102,7 +103,7 @@ async fn a_release_for_one_cohort_stands_in_nobody_s_way() {
     );
 }
 
-/// On a stick, to a cluster that reaches no repository.
+/// An air-gapped cluster receives the metadata as copied files.
 #[tokio::test]
 async fn a_copy_of_the_newest_metadata_is_enough() {
     let world = World::new().await;
@@ -127,7 +128,7 @@ async fn a_copy_of_the_newest_metadata_is_enough() {
     assert!(world.brought(forged.collect()).await.is_err());
 }
 
-/// A team that adds a release again, so that all clusters get it, would have lost the word that its data need a copy.
+/// Re-adding a release to offer it to all clusters must not drop flags such as `back_up_data`.
 #[tokio::test]
 async fn what_makes_a_release_dangerous_stays_said_when_it_is_signed_anew() {
     let world = World::new().await;
@@ -157,7 +158,7 @@ async fn what_makes_a_release_dangerous_stays_said_when_it_is_signed_anew() {
     assert_eq!(signed, expected);
 }
 
-/// Whoever revoked one of them would revoke both.
+/// If two versions shared a binary, revoking one would revoke both.
 #[tokio::test]
 async fn one_program_is_one_version_however_it_is_packed() {
     let world = World::new().await;
@@ -168,7 +169,7 @@ async fn one_program_is_one_version_however_it_is_packed() {
     };
     let refused = world.signed("repository", &packed).await.unwrap_err();
     assert!(refused.contains("already signed as 1.0.0"), "{refused}");
-    // Somebody forgot what belongs to it.
+    // Re-signing the same version to add the omitted binary digest is allowed.
     let packed = Manifest {
         program,
         ..manifest("1.0.0")

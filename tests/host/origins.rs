@@ -1,4 +1,5 @@
-//! Origins as people find them: release pages, package stores, proxies and certificates of one's own.
+//! Tests downloads from realistic origins: release pages, redirects to object stores, proxies and
+//! private CAs.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -29,7 +30,8 @@ async fn fetch(allowed: &[&str], reach: &Reach, url: &str) -> Result<Vec<u8>, Er
     Ok(fs::read(done.path).unwrap())
 }
 
-/// What an operator reads, its code first, and whether the host tries again by itself.
+/// Expects the download to fail. Returns the error as `code: message`, and whether the host would
+/// retry.
 async fn refused(allowed: &[&str], reach: &Reach, url: &str) -> (String, bool) {
     let begun = Instant::now();
     let error = fetch(allowed, reach, url).await.unwrap_err();
@@ -38,7 +40,7 @@ async fn refused(allowed: &[&str], reach: &Reach, url: &str) -> (String, bool) {
     (told, error.is_worth_a_retry())
 }
 
-/// An https server whose every answer is this; its URL.
+/// Starts an HTTPS server that always sends this response, and returns its URL.
 async fn over_tls((pem, key): (PathBuf, PathBuf), answer: String) -> String {
     let acceptor = Certificate::read(&pem, &key).unwrap().acceptor().unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -94,11 +96,11 @@ async fn release_page_leads_to_a_store_that_the_list_covers() {
     assert_eq!(
         store.reads("asset?sig=horse"),
         1,
-        "what is not covered is not asked"
+        "a URL outside the allowlist is not requested"
     );
 }
 
-/// Its own address instead of that of a file on it.
+/// The operator gave the URL of the release page instead of the URL of a file on it.
 #[tokio::test]
 async fn release_page_is_told_from_a_release() {
     let origin = Origin::start().await;
@@ -148,7 +150,8 @@ async fn what_breaks_off_goes_on_where_it_ended() {
     assert_eq!(whole.unwrap(), FILE);
     assert_eq!(origin.reads("server"), FILE.len().div_ceil(3));
     assert!(origin.heard().contains("range: bytes=6-"));
-    // Without a byte more, or from the beginning again, it leads to nothing.
+    // The download fails if an attempt makes no progress or the server starts from the beginning
+    // again.
     for mode in [Mode::BreaksOff(0), Mode::EndsShort] {
         let url = begin(mode);
         let (why, again) = refused(&allowed, &Reach::default(), &url).await;
@@ -194,7 +197,7 @@ async fn sha256sums_beside_the_file_say_its_digest() {
         .unwrap_err();
     assert!(elsewhere.to_string().contains("--url-allow"), "{elsewhere}");
 
-    // Who waits for the answer is not sent a whole disk.
+    // The checksum file has a size limit, because a client is waiting for the response.
     origin.offer("v1/SHA256SUMS", vec![b'a'; 2 << 20], Mode::Honest);
     let endless = published_digest(&client("http://"), &url)
         .await
@@ -223,7 +226,7 @@ async fn proxy_and_private_ca_are_for_origins() {
             .to_lowercase()
             .contains("proxy-authorization: basic")
     );
-    // It answers 404 to CONNECT.
+    // The stub proxy responds to CONNECT with 404.
     let (text, again) = refused(&allowed, &by_proxy, "https://releases.invalid/server").await;
     let expected = format!(
         "the proxy {} did not open a tunnel to releases.invalid",

@@ -1,6 +1,10 @@
-"""Another implementation of TUF, for `interop.rs`: `make DIRECTORY FILE` publishes FILE as aegis-server 1.0.0, and
-`read DIRECTORY ROOT NAME` prints what a client that trusts ROOT got as NAME. `certify DIRECTORY FILE` lays two builders'
-certificates of FILE there, with their keys, and `certified CERTIFICATE KEY` prints of which file one is."""
+"""Drives python-tuf and securesystemslib for the interoperability tests.
+
+make DIRECTORY FILE         Publishes FILE as aegis-server 1.0.0.
+read DIRECTORY ROOT NAME    Prints the target NAME, as fetched by a client that trusts ROOT.
+certify DIRECTORY FILE      Writes two builders' certificates for FILE, and their public keys.
+certified CERTIFICATE KEY   Verifies a certificate and prints the digest that it certifies.
+"""
 
 import hashlib
 import json
@@ -96,7 +100,7 @@ def certify(directory, file):
 
 def certified(certificate, key):
     public = SSlibKey.from_crypto(serialization.load_pem_public_key(key.read_bytes()))
-    # It only tries keys that a signature names.
+    # `verify` only tries keys whose ID matches a signature, and ours have an empty ID.
     public.keyid = ""
     envelope = Envelope.from_dict(json.loads(certificate.read_text()))
     envelope.verify([public], 1)

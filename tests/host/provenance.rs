@@ -1,4 +1,5 @@
-//! What a release says of its source, against its id, its builders and the operators' own build.
+//! Tests a release's provenance (its declared source) against its release ID, its build
+//! certificates and the operators' own rebuild.
 
 use std::fs;
 
@@ -65,7 +66,7 @@ async fn a_host_may_run_only_what_its_operators_built_too() {
     assert_eq!(world.admits(&signed).await, Ok(()));
 }
 
-/// The fields of a statement that GitHub Actions made, with our values, signed with a key of ours.
+/// Uses the structure of a GitHub Actions statement, with test values and a test key.
 #[tokio::test]
 async fn a_statement_in_the_form_of_a_public_build_service_counts() {
     let world = world().await;

@@ -1,4 +1,5 @@
-//! Staging and probing with real releases of the reference node.
+//! Tests staging, which validates a downloaded binary, and its trial run, using real builds of the
+//! reference node (the test database).
 
 use std::fs;
 
@@ -58,7 +59,7 @@ async fn a_release_that_does_not_run_here_fails_the_probe() {
     let directory = tempfile::tempdir().unwrap();
     let release = Recipe::sound("1.1.0").mint(&directory.path().join("release"));
     let mut broken = fs::read(&release.path).unwrap();
-    // The entry point, moved to where nothing is mapped: the file is whole, and cannot run.
+    // Point the ELF entry point at an unmapped address. The file stays complete but cannot run.
     broken[24..32].copy_from_slice(&0x7fff_ffff_f000_u64.to_le_bytes());
     let path = directory.path().join("broken");
     fs::write(&path, &broken).unwrap();

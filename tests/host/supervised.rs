@@ -1,4 +1,5 @@
-//! A database under its supervisor: it outlives the daemon, comes back after a crash, stops once.
+//! Tests the built-in supervisor with a real database process. The database outlives the daemon,
+//! restarts after a crash, and receives one signal per stop.
 
 use std::fs;
 use std::io::Write;
@@ -107,7 +108,8 @@ async fn a_crash_is_followed_by_a_start_and_its_status_is_kept() {
     host.place.wait_healthy().await;
 }
 
-/// A package update brings a new program, and a new daemon asks.
+/// A package upgrade replaces the `aegis-updates` binary, and the new daemon asks the supervisor to
+/// re-exec.
 #[tokio::test]
 async fn a_supervisor_becomes_the_newer_program_as_the_same_process() {
     let host = Host::new(&Recipe::sound("1.0.0"));
@@ -130,7 +132,7 @@ async fn a_supervisor_becomes_the_newer_program_as_the_same_process() {
     let newest = install();
     manager().tend().await.unwrap();
     let runs = || fs::metadata(format!("/proc/{pid}/exe")).map(|file| file.ino());
-    wait_until(PATIENCE, "it is the newer program", async || {
+    wait_until(PATIENCE, "the supervisor runs the new binary", async || {
         runs().ok() == Some(newest)
     })
     .await;
@@ -161,7 +163,7 @@ async fn a_stop_is_one_sigterm_and_nothing_starts_until_told() {
     assert_eq!((exit.code, exit.asked), (Some(0), true));
     assert_eq!((status.desired, status.restarts), (Desired::Down, 0));
 
-    // Also a supervisor that was killed meanwhile leaves it down.
+    // The database stays down even if the supervisor is killed and restarted.
     kill(status.supervisor_pid);
     wait_until(PATIENCE, "the supervisor is gone", async || {
         proc::start_ticks(status.supervisor_pid).is_none()
@@ -234,7 +236,7 @@ async fn a_killed_supervisor_loses_no_database() {
     .await;
     assert!(
         host.place.put("key", "value").await,
-        "writes need no parent"
+        "writes succeed without the supervisor"
     );
     assert_eq!(
         host.running().await,
@@ -244,7 +246,7 @@ async fn a_killed_supervisor_loses_no_database() {
     host.manager.ensure_supervisor().await.unwrap();
     assert_eq!(host.running().await, running);
 
-    // Even without the record it is known, by executable and arguments.
+    // Without the state file, the process is still identified by its executable and arguments.
     kill(host.status().await.supervisor_pid);
     fs::remove_file(host.settings.data_dir.join("database.json")).unwrap();
     wait_until(PATIENCE, "the second supervisor is gone", async || {
@@ -257,7 +259,7 @@ async fn a_killed_supervisor_loses_no_database() {
     assert_eq!(host.status().await.restarts, 0);
 }
 
-/// The directory where the note would first be written is no file, as on a disk that takes nothing any more.
+/// A directory blocks the state file's temporary path, so writes fail as they would on a full disk.
 #[tokio::test]
 async fn a_supervisor_that_cannot_write_goes_on_looking_after_the_database() {
     let host = Host::new(&Recipe::sound("1.0.0"));
@@ -279,13 +281,16 @@ async fn a_supervisor_that_cannot_write_goes_on_looking_after_the_database() {
     fs::remove_dir(&in_the_way).unwrap();
     let note = host.settings.data_dir.join("database.json");
     let pid = format!("\"pid\":{}", running.life.pid);
-    wait_until(PATIENCE, "it is written down after all", async || {
-        fs::read_to_string(&note).is_ok_and(|text| text.contains(&pid))
-    })
+    wait_until(
+        PATIENCE,
+        "the state file is eventually written",
+        async || fs::read_to_string(&note).is_ok_and(|text| text.contains(&pid)),
+    )
     .await;
 }
 
-/// A file system with room for the settings and nothing else: no note, no log, no socket.
+/// The file system has inodes only for the settings, and none for the state file, the log or the
+/// socket.
 #[tokio::test]
 async fn a_supervisor_on_a_full_disk_starts_the_database_and_is_reached_later() {
     let mut host = Host::new(&Recipe::sound("1.0.0"));
@@ -394,7 +399,9 @@ async fn only_an_allowed_binary_is_started_without_the_daemon() {
     let status = host.manager.ensure_supervisor().await.unwrap();
     assert_eq!(status.database, None);
     let status = host
-        .wait_status("it says why", |status| status.problem.is_some())
+        .wait_status("the supervisor reports the problem", |status| {
+            status.problem.is_some()
+        })
         .await;
     assert!(
         status
@@ -404,7 +411,7 @@ async fn only_an_allowed_binary_is_started_without_the_daemon() {
     );
     assert_eq!(host.manager.running().await.unwrap(), None);
     write_allowed(&host.settings.data_dir, &[host.installed()]).unwrap();
-    host.wait_status("it looks again by itself", |status| {
+    host.wait_status("the supervisor retries automatically", |status| {
         status.database.is_some()
     })
     .await;
@@ -452,7 +459,7 @@ async fn somebody_elses_database_on_the_port_is_named_and_never_duplicated() {
     );
     assert!(
         stranger.try_wait().unwrap().is_none(),
-        "the stranger was not touched"
+        "the foreign process is still running"
     );
 }
 
@@ -461,11 +468,11 @@ async fn connections_to_the_database_are_counted_but_not_its_own() {
     let host = Host::new(&Recipe::sound("1.0.0"));
     host.up().await;
     let mut client = std::net::TcpStream::connect(host.place.port.address()).unwrap();
-    // It waits for an answer: one that only keeps its connection is no reason to wait.
+    // Start a request, because idle connections are not counted.
     client.write_all(b"GET / HTTP/1.1\r\n").unwrap();
     let port = host.place.port.number;
     assert_eq!(connections(port).await.unwrap(), 0);
-    // Another process has it from here on.
+    // Hand the connection to another process.
     let mut other = std::process::Command::new("sleep")
         .arg("60")
         .stdin(std::os::fd::OwnedFd::from(client))
@@ -477,7 +484,7 @@ async fn connections_to_the_database_are_counted_but_not_its_own() {
     .await;
     other.kill().unwrap();
     other.wait().unwrap();
-    wait_until(PATIENCE, "nobody is left", async || {
+    wait_until(PATIENCE, "no connection remains", async || {
         connections(port).await.unwrap() == 0
     })
     .await;

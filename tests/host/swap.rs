@@ -1,4 +1,5 @@
-//! Putting a binary in place: attributes kept, old or new at every instant, nothing swapped underneath.
+//! Tests the binary swap. It preserves file attributes, is atomic, and rejects a prepared file that
+//! was tampered with.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, symlink};
@@ -10,6 +11,7 @@ use aegis_updates::base::digest::Digest;
 use aegis_updates::base::failure::Class;
 use rustix::fs::{XattrFlags, getxattr, setxattr};
 
+/// A temporary directory with an installed binary and a staged replacement.
 struct Shop {
     _directory: tempfile::TempDir,
     install_path: PathBuf,
@@ -34,6 +36,7 @@ impl Shop {
         }
     }
 
+    /// Returns the path of the prepared file, next to the installed binary.
     fn beside(&self) -> PathBuf {
         self.install_path
             .with_file_name(".database.aegis-updates-new")
@@ -56,7 +59,8 @@ async fn the_new_file_has_the_installed_files_owner_mode_and_attributes() {
     } else {
         println!("skipped in part: needs root to give a file to another user");
     }
-    // A change of owner clears the set-id bit, so the order of the acts shows here.
+    // Changing the owner clears the setuid bit, so this checks that the mode is set after the
+    // owner.
     fs::set_permissions(&shop.install_path, Permissions::from_mode(0o4750)).unwrap();
     let before = fs::metadata(&shop.install_path).unwrap();
     let ready = prepare(&shop.source, &shop.install_path, &Digest::of(NEW))
@@ -115,7 +119,10 @@ async fn the_path_is_the_old_or_the_new_file_at_every_instant() {
         done.store(true, Ordering::Relaxed);
         prober.join().unwrap()
     });
-    assert!(looks.0 > 0 && looks.1 > 0, "the looker saw both: {looks:?}");
+    assert!(
+        looks.0 > 0 && looks.1 > 0,
+        "the reader must see both files: {looks:?}"
+    );
 }
 
 #[tokio::test]
@@ -163,7 +170,8 @@ async fn a_source_with_other_bytes_is_never_prepared() {
     assert!(!shop.beside().exists());
 }
 
-/// What an attacker with write access to the directory tries between check and rename.
+/// Covers what an attacker with write access to the directory could do between the check and the
+/// rename.
 #[tokio::test]
 async fn a_file_swapped_after_it_was_prepared_is_refused() {
     type Trick = fn(&Path);

@@ -1,5 +1,8 @@
-//! Attacks on releases that must fail (QUALITY, section 5): somebody has the web server, a mirror, or the log. Each
-//! stands beside its control, the same without the one change, which is taken.
+//! Tests that a host rejects attacks on signed (TUF) releases by an attacker who controls the web
+//! server, a mirror or the Raft log.
+//!
+//! Each attack has a control: the same setup without the tampering, which the host accepts. This
+//! file also defines `RepositoryFixture`, which the other signing tests share.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -23,10 +26,11 @@ use aegis_updates::releases::manifest::Manifest;
 use aegis_updates::releases::repository::{Metadata, Repository};
 
 pub const YEAR: Duration = Duration::from_secs(365 * 86_400);
-/// Long before the metadata of these tests ends.
+/// A wall time in milliseconds, long before the test metadata expires.
 pub const NOW: u64 = 1_000_000;
 
-/// A release engineer's directory, and one host that judges what lies there.
+/// A temporary directory of release repositories and keys, and the keyring of one host that
+/// verifies them.
 pub struct World {
     directory: TempDir,
     pub keyring: Keyring,
@@ -61,7 +65,7 @@ pub fn binary(version: &str) -> Binary {
 }
 
 impl World {
-    /// With 1.0.0 signed.
+    /// Creates a repository named `repository` with release 1.0.0 signed.
     pub async fn new() -> Self {
         let directory = tempfile::tempdir().unwrap();
         let keyring = Keyring::new(directory.path().join("host"), &Reach::default());
@@ -75,7 +79,7 @@ impl World {
         self.directory.path().join(name)
     }
 
-    /// A new repository with keys of its own.
+    /// Creates a repository with its own keys, and signs release 1.0.0 in it.
     pub async fn publish(&self, name: &str) {
         let (root, key) = (self.path(&format!("{name}.root")), self.key(name));
         keygen(&root).unwrap();
@@ -91,7 +95,7 @@ impl World {
         self.path(&format!("{name}.key"))
     }
 
-    /// Its host is configured anew.
+    /// Replaces the host's configuration.
     pub fn configured(self, reach: &Reach) -> Self {
         Self {
             keyring: Keyring::new(self.path("host"), reach),
@@ -99,7 +103,7 @@ impl World {
         }
     }
 
-    /// A file whose content is its version.
+    /// Adds and signs a release. The binary's content is its version string.
     pub async fn sign(&self, name: &str, manifest: &Manifest) {
         self.signed(name, manifest).await.unwrap();
     }
@@ -124,7 +128,8 @@ impl World {
         assert!(copied.unwrap().success());
     }
 
-    /// As an administrator pins it.
+    /// Returns the settings that an administrator would pin: the root of `name`, and the URL of the
+    /// default repository.
     pub fn pinned(&self, name: &str) -> Repository {
         let root = Workshop::new(self.path(name)).root().unwrap();
         Repository {
@@ -145,14 +150,14 @@ impl World {
             .await
     }
 
-    /// From a copy of its metadata, which somebody brought.
+    /// Verifies metadata that was supplied as copied files.
     pub async fn brought(&self, files: BTreeMap<String, String>) -> Result<Read, Error> {
         let repository = self.pinned("repository");
         let files = Files::Kept(files.into());
         self.keyring.newest(&repository, files, NOW).await
     }
 
-    /// What lies in the repository now, taken into the log.
+    /// Reads the default repository and returns it as the cluster state would store it.
     pub async fn kept(&self) -> Repository {
         let repository = self.pinned("repository");
         let read = self.read_at(&repository, NOW).await.unwrap();
@@ -162,7 +167,7 @@ impl World {
         }
     }
 
-    /// What somebody finds there who has seen nothing before.
+    /// Reads a repository's metadata with a fresh keyring, which has no earlier state to compare.
     pub async fn metadata(&self, name: &str) -> Metadata {
         let stranger = tempfile::tempdir().unwrap();
         let keyring = Keyring::new(stranger.path().to_owned(), &Reach::default());
@@ -178,11 +183,13 @@ impl World {
         read.unwrap().metadata
     }
 
+    /// Expects reading the default repository to fail, and returns `code: message`.
     pub async fn refused(&self) -> String {
         let read = self.read_at(&self.pinned("repository"), NOW).await;
         told(&read.map(|read| read.releases).unwrap_err())
     }
 
+    /// Returns whether the host, running 0.9.0, accepts this binary.
     pub async fn admits(&self, binary: &Binary) -> Result<(), String> {
         let kept = self.kept().await;
         let admitted = self
@@ -203,7 +210,7 @@ async fn arbitrary_install_only_what_was_signed_runs() {
     assert_eq!(world.admits(&binary("1.0.0")).await, Ok(()));
     let refused = world.admits(&binary("6.6.6")).await.unwrap_err();
     assert!(refused.starts_with("release_unsigned: "), "{refused}");
-    // The right bytes under a newer name would pass for an update that never was.
+    // A signed binary under a newer version would look like an update although nothing changed.
     let renamed = Binary {
         version: "1.1.0".to_owned(),
         ..binary("1.0.0")
@@ -216,7 +223,7 @@ async fn arbitrary_install_only_what_was_signed_runs() {
 async fn a_root_of_its_own_a_hostile_member_replaces_the_repository_in_the_log() {
     let world = World::new().await;
     assert_eq!(world.admits(&binary("1.0.0")).await, Ok(()));
-    // It is whole and well signed, by others.
+    // The replacement is complete and validly signed, but with other keys.
     world.publish("other").await;
     world.sign("other", &manifest("6.6.6")).await;
     world.copy("other", "repository");
@@ -226,7 +233,7 @@ async fn a_root_of_its_own_a_hostile_member_replaces_the_repository_in_the_log()
         matches!(refused, Err(Error::Untrusted { .. })),
         "{refused:?}"
     );
-    // A host that has no root yet takes the first that it gets.
+    // A host without a root trusts the first one that it receives.
     let fresh = Keyring::new(world.path("fresh"), &Reach::default());
     fs::create_dir(world.path("fresh")).unwrap();
     let world = World {
@@ -240,7 +247,7 @@ async fn a_root_of_its_own_a_hostile_member_replaces_the_repository_in_the_log()
         .await;
     assert!(
         none.is_ok(),
-        "without any repository there is nothing to judge by"
+        "without a repository, there is nothing to verify against"
     );
 }
 
@@ -271,7 +278,7 @@ async fn freeze_metadata_that_has_ended_is_shown_for_ever() {
     assert!(matches!(refused, Error::Expired { .. }), "{refused}");
     assert_eq!(refused.code(), "metadata_expired");
     assert!(refused.to_string().contains("release renew"), "{refused}");
-    // Each host judges by the log's time, also when it stages.
+    // A host also checks expiry when it stages, using the replicated wall time.
     let kept = world.kept().await;
     let old = binary("1.0.0");
     let staged = world

@@ -1,4 +1,4 @@
-//! Whom this host's clients trust over https.
+//! Tests which certificates the agent's HTTPS clients trust.
 
 use std::path::Path;
 use std::process::Command;
@@ -10,7 +10,8 @@ use tokio::net::TcpListener;
 use aegis_updates::agent::outgoing::{Named, Trust, builder, cause};
 use aegis_updates::http::certificate::Certificate;
 
-/// A certificate and its key; it signs itself unless `more` says otherwise.
+/// Creates a certificate and its key with `openssl`. It is self-signed unless the extra arguments
+/// name a CA.
 pub fn make(
     directory: &Path,
     name: &str,
@@ -30,7 +31,7 @@ pub fn make(
     (pem, key)
 }
 
-/// `self_signed`: as everybody makes them, and without a name that could be compared.
+/// Uses a typical self-signed certificate, which has no subject alternative name to match.
 #[tokio::test]
 async fn self_signed_a_named_certificate_is_trusted_as_exactly_that_one() {
     let directory = tempfile::tempdir().unwrap();

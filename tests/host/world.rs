@@ -1,4 +1,8 @@
-//! A host in a directory: an installed reference node, a supervisor to run it, and clean-up at the end.
+//! A test host in a temporary directory, with the reference node (the test database) installed and
+//! a supervisor to run it.
+//!
+//! The supervisor and daemon processes are copies of this test binary, each running one ignored
+//! test. Dropping the host kills the supervisor and the database.
 
 use std::ffi::OsString;
 use std::fs;
@@ -18,13 +22,14 @@ use crate::support::node::{PATIENCE, Place};
 use crate::support::release::{Recipe, Release};
 use crate::support::wait::wait_until;
 
-/// Names the settings file to a copy of this test that is to be a supervisor.
+/// Environment variable that passes the settings path to a supervisor process.
 const SUPERVISOR: &str = "HOST_TEST_SUPERVISOR";
-/// Names the data directory, port and settings to a copy of this test that is to be a daemon.
+/// Environment variable that passes `PORT:SETTINGS_PATH` to a daemon process.
 const DAEMON: &str = "HOST_TEST_DAEMON";
 
 pub struct Host {
-    /// Unmounted after its processes ended, and before its directory is removed.
+    /// Declared first, so that it is unmounted after the processes are killed and before the
+    /// directory is removed.
     pub mounted: Option<Mounted>,
     pub root: tempfile::TempDir,
     pub place: Place,
@@ -34,7 +39,7 @@ pub struct Host {
 }
 
 impl Host {
-    /// With this release installed and nothing running.
+    /// Creates a host with this release installed and nothing running.
     pub fn new(release: &Recipe) -> Self {
         let root = tempfile::tempdir().unwrap();
         let place = Place::new(root.path(), "n1");
@@ -61,7 +66,7 @@ impl Host {
         host
     }
 
-    /// After a change of `settings`.
+    /// Writes `settings` to the file that the supervisor reads. Call it after changing them.
     pub fn save(&self) {
         let bytes = serde_json::to_vec(&self.settings).unwrap();
         fs::write(settings_path(&self.settings.data_dir), bytes).unwrap();
@@ -71,6 +76,7 @@ impl Host {
         recipe.mint(&self.root.path().join(name))
     }
 
+    /// Starts the supervisor if necessary, and waits until the database is healthy.
     pub async fn up(&self) -> Running {
         self.manager.ensure_supervisor().await.unwrap();
         self.place.wait_healthy().await;
@@ -101,7 +107,7 @@ impl Host {
         Digest::of(&fs::read(&self.settings.install_path).unwrap())
     }
 
-    /// A process of its own that starts the supervisor as a daemon does, and then waits to be killed.
+    /// Spawns a process that starts the supervisor as the daemon does, and then waits to be killed.
     pub async fn start_as_daemon(&self) -> tokio::process::Child {
         let port = self.place.port.number;
         let mut command = tokio::process::Command::new(std::env::current_exe().unwrap());
@@ -125,7 +131,7 @@ impl Host {
 
 impl Drop for Host {
     fn drop(&mut self) {
-        // Not through the runtime, which may be gone with a failed test.
+        // Use blocking I/O, because the runtime may already be gone if the test failed.
         if let Some(status) = ask_status(&self.settings.data_dir) {
             kill(status.supervisor_pid);
             if let Some(life) = status.database {
@@ -135,11 +141,12 @@ impl Drop for Host {
     }
 }
 
-/// A file system of its own.
+/// A tmpfs mount that is unmounted on drop.
 pub struct Mounted(PathBuf);
 
 impl Mounted {
-    /// Or mounts it again with other options; `None`, said loudly, where this process may not.
+    /// Mounts or remounts a tmpfs. If mounting is not permitted, prints a `skipped:` line and
+    /// returns `None`.
     pub fn at(path: &Path, options: &str) -> Option<Self> {
         let mut mount = std::process::Command::new("mount");
         mount.args(["-t", "tmpfs", "-o", options, "tmpfs"]);
@@ -154,7 +161,7 @@ impl Mounted {
 
 impl Drop for Mounted {
     fn drop(&mut self) {
-        // Lazily, so that a panic leaves nothing mounted.
+        // Unmount lazily, so that nothing stays mounted after a panic.
         let mut umount = std::process::Command::new("umount");
         let _ = umount.arg("-l").arg(&self.0).output();
     }
@@ -183,12 +190,13 @@ fn body_arguments(name: &str) -> [&str; 4] {
     ["--exact", name, "--ignored", "--nocapture"]
 }
 
-/// `env` gives the copy its role and becomes it, so that no process stands between.
+/// Builds a process manager that runs this test binary as the supervisor.
 fn manager(settings: &Settings, port: u16) -> Own {
     manager_by(&std::env::current_exe().unwrap(), settings, port)
 }
 
-/// `program`: a copy of this test.
+/// Builds a process manager that runs `program`, a copy of this test binary, as the supervisor.
+/// `env` sets the variable and then execs it, so there is no intermediate process.
 pub fn manager_by(program: &Path, settings: &Settings, port: u16) -> Own {
     let path = settings_path(&settings.data_dir);
     let mut command: Vec<OsString> = vec![
