@@ -1,5 +1,5 @@
-//! The reference node is what later tests judge the product by, so it is judged first: that it is a
-//! real database, and that each fault mode does what its name says. Nothing of the product is here.
+//! Tests the fixtures that other suites rely on: the reference node, which is a small database with
+//! injectable faults, and the faulty download origin. No product code is tested here.
 
 mod support;
 

@@ -1,4 +1,5 @@
-//! The cluster's CA is replaced while everything runs, and a copy of the old one's key is worth nothing afterwards.
+//! Tests replacing the certificate authority (CA) of a running cluster. Afterwards, the members
+//! must reject certificates signed with the old CA's key.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -27,11 +28,12 @@ async fn replace(member_service: &MemberService) {
     assert_eq!(begun, Ok(Reply::Done));
 }
 
-/// Somebody with a certificate for member `id` that he made with this CA's key.
+/// Starts an impostor with a certificate for member `id`, signed with the key of `authority`.
 async fn forger(group: &Group, authority: &Authority, id: u64) -> One {
     let request = Request::create().unwrap();
     let issued = authority.issue(&request.csr_pem, CLUSTER, id, &[], wall_now());
-    // It trusts the members whatever they show: they are to refuse it.
+    // The impostor also trusts the members' current CA, so that any rejection comes from the
+    // members.
     let first = group.members[0].keys().credentials.authority_pem;
     let keys = Keys {
         credentials: Credentials {
@@ -56,7 +58,7 @@ async fn asks(forger: &One) -> Result<HostsAnswer, Unanswered> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_ca_is_replaced_under_writes_and_the_old_one_s_key_admits_nobody() {
-    // Three vote, and one learns.
+    // Three voters and one learner.
     let mut group = Group::of(4).await;
     group.all_vote(3).await;
     let before = [
@@ -65,7 +67,7 @@ async fn a_ca_is_replaced_under_writes_and_the_old_one_s_key_admits_nobody() {
     ];
     for forger in &before {
         let answer = asks(forger).await;
-        assert!(answer.is_ok(), "the old CA's key opens all: {answer:?}");
+        assert!(answer.is_ok(), "the old CA is still trusted: {answer:?}");
     }
     group.members.iter_mut().for_each(One::tell);
     let term = group.member_service(0).consensus().term;
@@ -143,9 +145,13 @@ async fn a_member_that_is_off_is_waited_for_and_goes_on_from_its_files() {
             wait.is_some_and(|wait| wait.detail.ends_with(&format!("yet: {away}")))
         })
         .await;
-        // Until its last word counts no more, and longer.
+        // Wait until the stopped member's last sample has expired.
         tokio::time::sleep(HEALTH_AGE_MAX.as_duration() + Duration::from_secs(1)).await;
-        assert_eq!(phase(&leads), Some(due), "not without it");
+        assert_eq!(
+            phase(&leads),
+            Some(due),
+            "the phase must wait for the stopped member"
+        );
         group.again(host).await;
         group.members.iter_mut().last().unwrap().tell();
     }

@@ -1,4 +1,5 @@
-//! What tests with clusters in one process share: calls, a host without a database, waiting for what becomes true.
+//! Helpers shared by the in-process cluster tests and the replay suite: client calls, a stub host
+//! and polling.
 
 use std::time::Duration;
 
@@ -14,14 +15,17 @@ use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
 pub const CLUSTER: &str = "paper";
+/// The default timeout for anything that a test waits for.
 pub const LATE: Duration = Duration::from_secs(30);
-/// Slower than production: the tests share two cores with whatever else runs.
+/// Raft timing that is slower than in production, because the tests share two cores with other
+/// work.
 pub const TIMING: Timing = Timing {
     heartbeat_ms: 100,
     election_min_ms: 500,
     election_max_ms: 1_000,
 };
 
+/// A stub host without a database. It passes every check and always reports ready.
 pub struct NoHost;
 
 impl LocalHost for NoHost {
@@ -40,6 +44,7 @@ impl LocalHost for NoHost {
     }
 }
 
+/// Wraps `command` in a call from a client with the admin role.
 pub fn client(command: Command) -> Call {
     Call {
         actor: Principal::Token {
@@ -52,7 +57,8 @@ pub fn client(command: Command) -> Call {
     }
 }
 
-/// A write that leaves a trace under its name.
+/// Returns a command that creates the token `name`. Tests use it as a write that is easy to look
+/// up.
 pub fn token(name: &str) -> Command {
     Command::CreateToken(CreateToken {
         id: name.to_owned(),
@@ -63,7 +69,8 @@ pub fn token(name: &str) -> Command {
     })
 }
 
-/// Looks again and again, because some things become true without an event.
+/// Polls until the condition holds, and panics on timeout. Some conditions have no event to wait
+/// for.
 pub async fn eventually(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
     let end = Instant::now() + LATE;
     while !is_so().await {

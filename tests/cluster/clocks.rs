@@ -1,4 +1,5 @@
-//! Wall clocks that are wrong: the replicated time is a majority's, whoever leads.
+//! Tests that the replicated wall time follows the majority's clocks, even if the leader's clock is
+//! wrong.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
@@ -11,7 +12,7 @@ use super::support::{Group, eventually, token};
 
 const TEN_YEARS_MS: i64 = 10 * 365 * 86_400_000;
 
-/// The host's own, with a wall clock that can be set.
+/// The system clock with an adjustable wall-time offset.
 pub struct SetClock {
     real: SystemClock,
     pub ahead_ms: AtomicI64,
@@ -34,6 +35,7 @@ impl HostClock for SetClock {
     }
 }
 
+/// Returns the health sample of a healthy, ready database.
 pub fn sample() -> Sample {
     Sample {
         healthy: true,
@@ -64,8 +66,8 @@ async fn a_leader_ten_years_ahead_pushes_nothing_and_one_ten_years_behind_holds_
         };
         let before_ms = wall_ms();
         let mut written = 0;
-        // Nobody was heard at first: then the time stands, and goes on once a majority was.
-        eventually("the time goes on", async || {
+        // The replicated time does not advance until the leader has samples from a majority.
+        eventually("the replicated time advances", async || {
             written += 1;
             let name = token(&format!("{number}-{written}"));
             let _ = group.write_at(leader, name).await;

@@ -1,4 +1,5 @@
-//! Forming, joining, voting, and that any member takes writes and answers reads.
+//! Tests cluster formation and membership changes, and that any member accepts writes and serves
+//! reads.
 
 use aegis_updates::base::limits::QUORUM_ACK_AGE_MAX;
 use aegis_updates::control::service::{Consistency, MembershipAct, Order, Service, WriteError};
@@ -52,11 +53,14 @@ async fn two_members_are_one_voter_and_leadership_moves_when_asked() {
     let to = (group.leader() + 1) % 3;
     let name = group.member_service(to).identity().node;
     let actor = client(token("x")).actor;
-    // Asked at a third member, so that the request is carried to the leader.
+    // Send the request to the third member, which must forward it to the leader.
     let asked = group.member_service((to + 1) % 3);
     let moved = asked.transfer_leader(actor, None, name).await;
     assert_eq!(moved, Ok(Reply::Done));
-    eventually("the asked-for member leads", async || group.leader() == to).await;
+    eventually("the transfer target is the leader", async || {
+        group.leader() == to
+    })
+    .await;
     group.end().await;
 }
 
@@ -113,7 +117,7 @@ async fn a_demoted_member_stays_a_learner_until_it_is_promoted() {
             .await
     };
     assert_eq!(change(MembershipAct::Demote).await, Ok(Reply::Done));
-    // Longer than the leader takes to look for learners that could vote.
+    // Wait longer than the interval at which the leader promotes eligible learners.
     tokio::time::sleep(std::time::Duration::from_secs(2)).await;
     assert!(leader.consensus().learners.contains(&member));
     assert_eq!(change(MembershipAct::Promote).await, Ok(Reply::Done));
@@ -121,14 +125,16 @@ async fn a_demoted_member_stays_a_learner_until_it_is_promoted() {
     group.end().await;
 }
 
-/// A change is in force before it is committed: it could not even be taken back.
+/// A membership change takes effect before it is committed. One that loses the quorum could not be
+/// undone, so the leader must reject it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_change_of_votes_leaves_more_silent_voters_than_the_quorum_bears() {
     for (count, act) in [(2, MembershipAct::Promote), (3, MembershipAct::Remove)] {
         let mut group = Group::of(count).await;
         group.all_vote(if count == 2 { 1 } else { 3 }).await;
         let name = |at| group.member_service(at).identity().node;
-        // Of two, the one that is away is to vote; of three, the one that is there is to go.
+        // With two members, promote the stopped one. With three, remove the follower that still
+        // runs.
         let (away, changed) = (
             (group.leader() + 1) % count,
             (group.leader() + count - 1) % count,
@@ -138,7 +144,7 @@ async fn no_change_of_votes_leaves_more_silent_voters_than_the_quorum_bears() {
         let member = away.id().0;
         away.end().await;
         let leader = group.member_service(group.leader());
-        eventually("the leader misses it", async || {
+        eventually("the leader sees the member as unreachable", async || {
             let known = leader.replica().consensus().replication[&member];
             let silent = known.last_contact_age;
             silent.is_none_or(|age| age > QUORUM_ACK_AGE_MAX.as_duration())
@@ -161,7 +167,7 @@ async fn no_change_of_votes_leaves_more_silent_voters_than_the_quorum_bears() {
     }
 }
 
-/// A change has two halves, and whoever began it may be gone between them.
+/// A joint-consensus change takes two log entries, and its initiator may stop between them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_change_that_is_half_done_is_finished_by_whoever_leads() {
     let group = Group::of(3).await;
@@ -171,14 +177,14 @@ async fn a_change_that_is_half_done_is_finished_by_whoever_leads() {
     let member = group.members[at].id();
     let member_service = group.member_service(leader);
     let mut change = Box::pin(member_service.replica().member().demote(member.0, LATE));
-    // It is begun, and never looked at again: the second half is not asked for.
+    // Poll the change only once, so that its second entry is never proposed.
     assert!(futures_util::poll!(&mut change).is_pending());
     eventually("the first half is applied", async || {
         member_service.replica().state().head.membership.joint
     })
     .await;
     drop(change);
-    // It then gets its vote back by itself, since no operator's word is in the log.
+    // The member is promoted again automatically, because the log holds no operator's demotion.
     group.all_vote(3).await;
     group.end().await;
 }

@@ -1,5 +1,7 @@
-//! Members in one process with the product's own machine: real openraft, RocksDB and mutual TLS on
-//! loopback, a network that can be cut. Hosts and databases, as models, take part in `chaos` alone.
+//! Cluster tests that run several members in one process.
+//!
+//! The members use the real state machine, openraft, RocksDB and mutual TLS on loopback, over a
+//! network that tests can partition. Only `chaos` also runs agents, with model hosts and databases.
 
 mod authority;
 mod calls;

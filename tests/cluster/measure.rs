@@ -1,5 +1,7 @@
-//! Committed writes of three members, beside etcd's on the same disk (`cargo xtask bench` starts it, and names its leader as
-//! `ETCD`): both are asked where they lead, by so many writers of which each waits for its answer.
+//! Benchmarks the commit rate and latency of three members against etcd on the same disk.
+//!
+//! `cargo xtask bench` starts etcd and passes its leader's address in `ETCD`. Each writer sends to
+//! the leader and waits for the response before it sends again.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -19,12 +21,13 @@ use tokio::time::Instant;
 use super::support::Group;
 
 const WRITERS: [usize; 3] = [1, 64, 256];
-/// By turns, since a machine is not always equally fast.
+/// The two systems are measured in alternating intervals, because a machine's speed varies over
+/// time.
 const TURNS: u32 = 10;
 const TURN: Duration = Duration::from_secs(1);
-/// Before anything of a turn counts. What the other still had to write down falls into it.
+/// The unmeasured start of each interval. It absorbs the other system's pending disk writes.
 const WARM_UP: Duration = Duration::from_millis(300);
-/// About what a host says of one step.
+/// The payload size, which is about that of a host's report for one step.
 const BYTES: usize = 300;
 
 static NUMBER: AtomicU64 = AtomicU64::new(1);
@@ -68,7 +71,7 @@ async fn commits() {
     group.end().await;
 }
 
-/// How long each write of one turn took.
+/// Runs the writers for one interval and returns the latency of each write.
 async fn measured<W: Future<Output = ()> + Send + 'static>(
     writers: impl Iterator<Item = impl Fn() -> W + Send + 'static>,
 ) -> Vec<Duration> {
@@ -111,12 +114,13 @@ async fn connect(etcd: &str) -> SendRequest<Full<Bytes>> {
     sender
 }
 
-/// `etcdserverpb.KV/Put` as gRPC frames it: not packed, its length, a key as field 1 and a value as field 2.
+/// Sends `etcdserverpb.KV/Put` as a gRPC frame: an uncompressed flag, the length, and a message
+/// with the key in field 1 and the value in field 2.
 async fn put(mut connection: SendRequest<Full<Bytes>>, etcd: String, writer: usize) {
     let key = format!("{writer:0>16}");
     let mut message = vec![0x0a, 16];
     message.extend_from_slice(key.as_bytes());
-    // 300 in groups of seven bits, the lowest first.
+    // The tag of field 2, then the length 300 as a varint.
     message.extend_from_slice(&[0x12, 0xac, 0x02]);
     message.extend_from_slice(&[b'x'; BYTES]);
     let length = u32::try_from(message.len()).unwrap();

@@ -1,4 +1,5 @@
-//! A leader that is cut off, and a member left alone: what is answered, how soon, and with which word.
+//! Tests network partitions: the majority elects a new leader, and an isolated member responds to
+//! every request in time and with an accurate error.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,10 +18,11 @@ use tokio::time::Instant;
 
 use super::support::{Group, client, eventually, token};
 
-/// The write timeout, and what SPEC allows on top of it.
+/// The write timeout plus a margin.
 const ANSWERED_WITHIN: Duration = Duration::from_millis(2_500);
-/// Clients that write when the quorum goes, and requests that come after.
+/// The number of clients that are writing when the quorum is lost.
 const CLIENTS: usize = 10;
+/// The number of writes sent after the quorum is lost.
 const REQUESTS: usize = 100;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -32,7 +34,8 @@ async fn the_others_go_on_when_their_leader_is_cut_off() {
     group.write_at(old, token("before")).await.unwrap();
     group.cuts.cut(group.members[old].id());
     eventually("a write is accepted again", async || {
-        // One whose outcome was not known may have been made, and its like is refused from then on.
+        // An attempt with an unknown outcome may have been applied, and retries are then rejected
+        // as duplicates.
         let written = group.write_at(other, token("after")).await.is_ok();
         written || group.has(other, "after")
     })
@@ -77,8 +80,11 @@ async fn a_follower_alone_answers_every_request_in_time_and_reads_locally() {
     a_member_is_left_alone(group, follower).await;
 }
 
-/// Clients write at one member without a pause while its network is cut, and many more come after that.
-/// Each is a task of its own, as a connection is: requests that share one starve each other.
+/// Isolates one member while clients write to it continuously, sends many more requests, and checks
+/// each response against the state after the partition heals.
+///
+/// Each request gets its own task, as a connection does. Requests that share a task starve each
+/// other.
 async fn a_member_is_left_alone(group: Group, alone: usize) {
     let group = Arc::new(group);
     let (cut, is_cut) = watch::channel(false);
@@ -137,7 +143,7 @@ async fn a_member_is_left_alone(group: Group, alone: usize) {
         .await;
 }
 
-/// What else may be asked: none of it may wait for a quorum for longer than a write does.
+/// Checks that no other kind of request waits for a quorum longer than a write does.
 async fn other_requests(group: &Arc<Group>, alone: usize) {
     let other = group.member_service((alone + 1) % 3).identity().node;
     let mut asked = JoinSet::new();
@@ -171,7 +177,8 @@ async fn other_requests(group: &Arc<Group>, alone: usize) {
             assert!(is_unavailable(&demoted), "{demoted:?}");
         })
     }));
-    // What a leader alone says of waits and hosts is its own view; a follower alone cannot ask.
+    // An isolated leader serves `explain` and `hosts` from its own view. An isolated follower
+    // cannot reach the leader.
     asked.spawn(ask("explain", |one, _| {
         Box::pin(async move {
             let lost = one.explain().await.err();
@@ -200,15 +207,16 @@ struct Write {
 }
 
 impl Write {
-    /// `is_there`: whether the cluster has it, once it is one again.
+    /// Checks the response against `is_present`: whether the write exists after the partition
+    /// heals.
     fn check(&self, is_there: bool) {
         match &self.answer {
             Ok(_) => assert!(is_there, "acknowledged and lost: {self:?}"),
             Err(WriteError::OutcomeUnknown) => {}
             Err(WriteError::NotWritten(Unavailable::QuorumLost | Unavailable::NoLeader)) => {
-                assert!(!is_there, "called not written, and there it is: {self:?}");
+                assert!(!is_there, "reported as not written, but present: {self:?}");
             }
-            Err(other) => panic!("answered with another code: {other:?}"),
+            Err(other) => panic!("unexpected error: {other:?}"),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! A cluster of stations in one process, and waiting for what becomes true. No test lives here.
+//! Test fixture: a cluster of real Raft members in one process, without agents or databases.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -40,7 +40,7 @@ pub use crate::calls::{CLUSTER, LATE, NoHost, TIMING, client, eventually, token}
 
 const SECRET: [u8; 32] = [7; 32];
 
-/// Members whose every message, in and out, is refused.
+/// The members that are partitioned off. Every message to or from them is refused.
 #[derive(Default)]
 pub struct Cuts(Mutex<BTreeSet<u64>>);
 
@@ -64,6 +64,7 @@ impl Cuts {
     }
 }
 
+/// One running member and its background tasks.
 pub struct One {
     pub member_service: Arc<MemberService>,
     pub clock: Arc<SetClock>,
@@ -72,7 +73,7 @@ pub struct One {
     host: Host,
 }
 
-/// What stays of a member while its daemon is off.
+/// The part of a member that survives while its daemon is stopped: its ID, address and directory.
 pub struct Host {
     pub number: usize,
     pub id: u64,
@@ -101,7 +102,7 @@ impl Host {
     }
 }
 
-/// A host without a database that keeps its keys as the daemon does.
+/// A stub host without a database that saves its keys to a directory, as the daemon does.
 struct Files(PathBuf);
 
 impl LocalHost for Files {
@@ -124,7 +125,7 @@ impl One {
         self.member_service.replica().me()
     }
 
-    /// Sends samples until it ends, as the driver of a host does.
+    /// Starts a task that sends health samples until the member stops, as a host's driver does.
     pub fn tell(&mut self) {
         let (member_service, node) = (
             self.member_service.clone(),
@@ -138,11 +139,12 @@ impl One {
         });
     }
 
-    /// As they lie on its disk.
+    /// Loads the member's keys from its directory.
     pub fn keys(&self) -> Keys {
         self.host.keys()
     }
 
+    /// Stops the member and returns its host, from which `Group::again` can restart it.
     pub async fn end(mut self) -> Host {
         let _ = self.stop.send(true);
         self.member_service.replica().member().shutdown().await;
@@ -151,15 +153,17 @@ impl One {
     }
 }
 
+/// A cluster of running members. Methods that take `at` address a member by its index in `members`.
 pub struct Group {
     pub members: Vec<One>,
     pub cuts: Arc<Cuts>,
-    /// With which the cluster was formed.
+    /// The CA that the cluster was formed with.
     pub authority: Authority,
 }
 
 impl Group {
-    /// `count` members: the first forms, the others join by its member listener.
+    /// Starts a cluster of `count` members. The first forms it, and the others join through a peer
+    /// listener.
     pub async fn of(count: usize) -> Self {
         let authority = Authority::create(CLUSTER, wall_now()).unwrap();
         let mut group = Self {
@@ -174,6 +178,7 @@ impl Group {
         group
     }
 
+    /// Starts the first member and forms the cluster.
     async fn found(&mut self) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let peer = listener.local_addr().unwrap().to_string();
@@ -227,12 +232,13 @@ impl Group {
         self.members.push(one);
     }
 
-    /// Joins as `serve --join` does.
+    /// Adds the member `node-NUMBER`, as `serve --join` does.
     pub async fn join(&mut self, number: usize) -> MemberId {
         self.join_as(number, &format!("ticket {number}")).await
     }
 
-    /// As [`Group::join`], with a ticket of its own: a name that was used before needs another one.
+    /// Like `join`, but derives the join token from `ticket`. Reusing a node name requires a new
+    /// token.
     pub async fn join_as(&mut self, number: usize, ticket: &str) -> MemberId {
         let secret = Digest::of(ticket.as_bytes());
         let token = Command::CreateToken(CreateToken {
@@ -262,7 +268,7 @@ impl Group {
             csr_pem: request.csr_pem.clone(),
             supports: None,
         };
-        // The last member hands it on to the one that holds the CA's key.
+        // Join through the last member, which forwards the request to the holder of the CA's key.
         let door = self.members.last().unwrap();
         let admitted = ask_in(&door.member_service.identity(), &ask).await;
         let credentials = Credentials {
@@ -285,7 +291,7 @@ impl Group {
         id
     }
 
-    /// Starts the daemon of a host that was off.
+    /// Restarts the member of a stopped host.
     pub async fn again(&mut self, host: Host) {
         let listener = TcpListener::bind(&host.peer).await.unwrap();
         let one = self.start(host, listener).await;
@@ -361,11 +367,12 @@ impl Group {
         &self.members[at].member_service
     }
 
-    /// A client's write that arrives at this member.
+    /// Submits a client's write to the member at index `at`.
     pub async fn write_at(&self, at: usize, command: Command) -> Result<Reply, WriteError> {
         self.member_service(at).submit(client(command)).await
     }
 
+    /// Waits until every member sees `count` voters and no membership change in progress.
     pub async fn all_vote(&self, count: usize) {
         for one in &self.members {
             eventually("all vote", async || {
@@ -376,13 +383,13 @@ impl Group {
         }
     }
 
-    /// Whether this member has applied the write of that token.
+    /// Returns whether the member has applied the write that creates `token`.
     pub fn has(&self, at: usize, token: &str) -> bool {
         let replica = self.member_service(at).replica();
         replica.state().tokens.contains_key(token)
     }
 
-    /// The position of the member that the others follow.
+    /// Returns the index of the leader, as the first member sees it.
     pub fn leader(&self) -> usize {
         let leader = self.members[0].member_service.consensus().leader.unwrap();
         let at = self.members.iter().position(|one| one.id() == leader);
@@ -396,7 +403,8 @@ impl Group {
     }
 }
 
-/// A member that has just joined may not know yet who holds the CA's key.
+/// Sends a join request until it is accepted. A member that has just joined may not yet know who
+/// holds the CA's key.
 async fn ask_in(door: &Identity, ask: &JoinAsk) -> Admitted {
     let fingerprint = *door.ca_fingerprint.as_bytes();
     let end = Instant::now() + LATE;

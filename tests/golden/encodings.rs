@@ -1,5 +1,8 @@
-//! What lies in logs and stores, by name and shape: members of two builds read each other's. A change here
-//! is a change for a cluster's disks and is made on purpose, with `Apply::since` or a default in mind.
+//! Compares the encodings of log entries and state rows with `encodings.json`.
+//!
+//! Members of different builds read each other's data, so a change here changes the storage format.
+//! It must be deliberate, and needs `Apply::since` or a default value. Run with `UPDATE=1` to
+//! accept it.
 
 use aegis_updates::access::principal::Principal;
 use aegis_updates::access::token::Permission;
@@ -99,7 +102,7 @@ fn entries() -> Vec<(&'static str, Submission)> {
         .into()
 }
 
-/// Of a state that holds a row of every kind but a plan's.
+/// Returns the rows of a state that has a row of every kind except a plan.
 fn rows() -> Vec<table::Stored> {
     let mut state = State::default();
     for (index, (_, entry)) in (1..).zip(entries()) {
@@ -108,7 +111,7 @@ fn rows() -> Vec<table::Stored> {
             term: 1,
             leader: ME,
         };
-        // Some are refused here; what they look like in the log is all that is wanted of them.
+        // Some entries are rejected here. They are in the list only for their log encoding.
         apply(&mut state, position, &entry);
     }
     let rows = image::all(&state).unwrap();
@@ -142,11 +145,11 @@ fn entries_and_rows_are_as_they_were() {
     let was = std::fs::read_to_string(GOLDEN).unwrap_or_default();
     assert!(
         now == was,
-        "logs and stores would be written otherwise; if that is meant, UPDATE=1 keeps it:\n{now}"
+        "the encoding of log entries or rows has changed; run with UPDATE=1 if that is intended:\n{now}"
     );
 }
 
-/// What an older build wrote is read, and means the same.
+/// Data that an older build wrote must decode to the same values.
 #[test]
 fn what_was_written_is_read() {
     let was = std::fs::read_to_string(GOLDEN).unwrap();

@@ -1,4 +1,5 @@
-//! The sound reference node: writes that survive, peers that see one another, login, releases.
+//! Tests the reference node (the test database) without faults: durability, peer discovery, login,
+//! shutdown, and the trailer that turns its binary into a release.
 
 use std::fs;
 use std::process::Stdio;
@@ -95,7 +96,7 @@ async fn a_torn_tail_is_cut_off_and_damage_in_the_middle_is_refused() {
     node.kill().await;
     let whole = fs::read(&data).unwrap();
 
-    // A record whose last bytes never reached the disk, then one of which only the head did.
+    // First a record that lacks its last bytes, then one of which only the header was written.
     for torn in [
         &whole[..whole.len() - 3],
         &[&whole[..], &[200, 0, 0, 0, 9]].concat()[..],
@@ -153,7 +154,7 @@ async fn a_release_is_its_trailer_and_a_probe_runs_it() {
         "the real database has no such flag either"
     );
 
-    // Minting from a minted file replaces its trailer.
+    // Running `mint` on an existing release replaces its trailer.
     let out = root.path().join("again");
     let status = std::process::Command::new(&one.path)
         .args(["mint", "--version", "1.1.0", "--salt", "other", "--out"])
@@ -185,7 +186,7 @@ async fn a_damaged_trailer_is_refused() {
     fs::write(&path, &bytes).unwrap();
     fs::set_permissions(&path, fs::metadata(&release.path).unwrap().permissions()).unwrap();
     let output = std::process::Command::new("sh")
-        // The shell opens the file in a process of its own; see the note on minting.
+        // The shell opens the file in a separate process. See "text file busy" on `mint`.
         .args(["-c", "exec \"$0\" --data-dir /nonexistent"])
         .arg(&path)
         .output()
@@ -202,7 +203,8 @@ async fn peers_see_one_another_and_a_drain_lasts_until_the_next_heartbeat() {
     let root = TempDir::new().unwrap();
     let release = sound(&root);
     let mut places = Place::cluster(root.path(), 3);
-    // The first node beats so seldom that its peers' marks on it stay visible.
+    // Give the first node a long heartbeat interval, so that a peer's drain mark on it stays
+    // visible.
     places[0].environment = vec![
         ("REFERENCE_JOIN_MS", "50".to_owned()),
         ("REFERENCE_HEARTBEAT_MS", "3000".to_owned()),
@@ -216,7 +218,7 @@ async fn peers_see_one_another_and_a_drain_lasts_until_the_next_heartbeat() {
     first.wait_sees("n2", 0).await;
 
     let drain = "/api/v1/admin/nodes/n1/drain";
-    // Right after a heartbeat, so that the mark has 3 s to be seen.
+    // Start right after a heartbeat, so that the mark is visible for 3 s.
     second.wait_sees("n1", seen).await;
     // A join that is still in flight can undo the first mark.
     let mut is_marked = false;
@@ -400,14 +402,14 @@ async fn a_request_in_flight_is_finished_at_a_stop() {
     let address = place.port.address();
     let asked = tokio::spawn(async move { http::request("GET", &address, "/health", None).await });
     let log = place.log.clone();
-    // The request is on its way well before it is half answered; the signal comes in between.
+    // Send the signal after the request has connected and before its slow response.
     wait_until(PATIENCE, "the request has a connection", || async {
         place.connections() > 0
     })
     .await;
     node.signal(Signal::TERM);
     let answer = asked.await.unwrap();
-    assert_eq!(answer.expect("the answer comes all the same").status, 200);
+    assert_eq!(answer.expect("the request is still answered").status, 200);
     assert_eq!(node.exit(Duration::from_secs(5)).await, Some(Ok(0)));
     assert!(fs::read_to_string(log).unwrap().contains("saved, bye"));
 }

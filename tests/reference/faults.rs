@@ -1,4 +1,4 @@
-//! Each fault mode, seen from outside on a real process.
+//! Tests each fault mode of the reference node (the test database) by observing a real process.
 
 use std::net::TcpListener;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use crate::support::node::{PATIENCE, Place};
 use crate::support::release::{Recipe, Release};
 use crate::support::wait::wait_until;
 
-/// Long enough to see that something does *not* happen.
+/// How long to wait to confirm that something does not happen.
 const A_WHILE: Duration = Duration::from_millis(400);
 
 struct World {
@@ -47,7 +47,7 @@ async fn crash_at_start() {
 async fn hang_at_start() {
     let world = World::new();
     let mut node = world.place.start(&world.release("hang-at-start").path);
-    wait_until(PATIENCE, "it says that it hangs", || async {
+    wait_until(PATIENCE, "the node logs that it hangs", || async {
         world.place.log_text().contains("hanging")
     })
     .await;
@@ -110,12 +110,15 @@ async fn ignore_term() {
         .start_healthy(&world.release("ignore-term").path)
         .await;
     node.signal(Signal::TERM);
-    wait_until(PATIENCE, "it says so", || async {
+    wait_until(PATIENCE, "the node logs the ignored signal", || async {
         world.place.log_text().contains("ignoring a stop")
     })
     .await;
     assert!(node.exit(A_WHILE).await.is_none());
-    assert!(world.place.put("key", "value").await, "it serves on");
+    assert!(
+        world.place.put("key", "value").await,
+        "the node keeps serving"
+    );
     node.kill().await;
 }
 
@@ -129,7 +132,10 @@ async fn keep_port() {
     node.stop().await;
     let bind = || TcpListener::bind(("127.0.0.1", world.place.port.number));
     assert!(bind().is_err(), "a child holds the port after the exit");
-    wait_until(PATIENCE, "the child lets go", || async { bind().is_ok() }).await;
+    wait_until(PATIENCE, "the child releases the port", || async {
+        bind().is_ok()
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -203,7 +209,10 @@ async fn lying_health() {
         .start_healthy(&world.release("lying-health").path)
         .await;
     assert!(!world.place.put("key", "value").await, "writes fail");
-    assert!(world.place.is_healthy().await, "health says nothing of it");
+    assert!(
+        world.place.is_healthy().await,
+        "the health check still passes"
+    );
     assert_eq!(world.place.read("key").await, None);
     node.stop().await;
 }

@@ -1,4 +1,5 @@
-//! The hostile origin: each mode does to a plain reader what it promises.
+//! Tests that each mode of the faulty download origin behaves as documented, using a plain TCP
+//! client.
 
 use std::time::Duration;
 
@@ -8,7 +9,8 @@ use tokio::time::Instant;
 
 use crate::support::origin::{Mode, Origin};
 
-/// Head and body as they come, until the end, `limit` bytes or `time`.
+/// Sends a GET request and returns the response's head and body. Stops reading at EOF, after
+/// `limit` bytes or after `time`.
 async fn read(url: &str, limit: usize, time: Duration) -> (String, Vec<u8>) {
     let (address, path) = url
         .strip_prefix("http://")

@@ -1,6 +1,10 @@
-//! Clusters that can be replayed: the real openraft, store, network code, reconcilers and drivers of three or five
-//! members on turmoil's hosts, in one thread, all chance and all time from a seed. What befalls them, and what is
-//! judged, is the chaos net's. `SEEDS` and `FROM` choose; `TRACE=1` tells of each seed.
+//! The replay suite: the chaos rounds, made exactly reproducible from a seed.
+//!
+//! Three or five members run the real openraft, store, network code, reconcilers and drivers on
+//! turmoil hosts in one thread. All randomness and time derive from the seed. The faults and checks
+//! are the chaos suite's modules, and only `member`, `platform` and `support` differ.
+//!
+//! `SEEDS` sets the number of seeds and `FROM` the first. `TRACE=1` prints a summary of each seed.
 
 #[path = "../cluster/chaos/acts.rs"]
 mod acts;
@@ -21,7 +25,7 @@ mod forming;
 #[path = "../cluster/chaos/history.rs"]
 mod history;
 #[path = "../simulation/world/host.rs"]
-#[allow(dead_code)] // Another net's world uses the rest.
+#[allow(dead_code)] // The simulation suite uses the rest.
 mod host;
 mod member;
 #[path = "../cluster/chaos/met.rs"]
@@ -34,7 +38,7 @@ mod random;
 #[path = "../cluster/chaos/round.rs"]
 mod round;
 #[path = "../cluster/chaos/setting.rs"]
-#[allow(dead_code)] // A calm round is another net's.
+#[allow(dead_code)] // Only the chaos suite runs a round without faults.
 mod setting;
 mod stage;
 mod support;
@@ -62,7 +66,7 @@ use self::random::Random;
 use self::setting::Setting;
 
 const SEEDS_DEFAULT: u64 = 20;
-/// From here on every kind of fault must have come.
+/// A run with at least this many seeds must cover every kind of fault.
 const SEEDS_THAT_COVER: u64 = 500;
 
 fn number(variable: &str, otherwise: u64) -> u64 {
@@ -72,7 +76,7 @@ fn number(variable: &str, otherwise: u64) -> u64 {
         .unwrap_or(otherwise)
 }
 
-/// Shorter and quieter than where time is real: what counts here is how many.
+/// Returns a shorter round with fewer requests than in the chaos suite, so that more seeds can run.
 fn setting(seed: u64) -> Setting {
     Setting {
         troubles_ms: 8_000,
@@ -89,7 +93,7 @@ fn setting(seed: u64) -> Setting {
 )]
 fn seeds() {
     let (from, count) = (number("FROM", 1), number("SEEDS", SEEDS_DEFAULT));
-    // RUST_LOG shows what the members say.
+    // Set `RUST_LOG` to see the members' logs.
     let log = tracing_subscriber::fmt().with_env_filter(EnvFilter::from_default_env());
     let _ = log.with_ansi(false).try_init();
     stage::listen();
@@ -108,7 +112,7 @@ fn seeds() {
                         break;
                     }
                     let ended = stage::play(seed, setting(seed), met.clone());
-                    tell.send((seed, ended)).expect("somebody listens");
+                    tell.send((seed, ended)).expect("the receiver is alive");
                 }
             });
         }
@@ -134,11 +138,14 @@ fn seeds() {
     assert!(failed.is_empty(), "{}", failed.join("\n\n"));
     if count >= SEEDS_THAT_COVER {
         let lacking = met.lacking(count);
-        assert!(lacking.is_empty(), "too little was met: {lacking:#?}");
+        assert!(
+            lacking.is_empty(),
+            "insufficient fault coverage: {lacking:#?}"
+        );
     }
 }
 
-/// In processes of their own, so that nothing that one run leaves behind can make the next one like it.
+/// Each run gets its own process, so that leftover state cannot make the two traces match.
 #[test]
 fn a_seed_gives_the_same_trace_each_time() {
     let traces = || {

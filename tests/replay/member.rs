@@ -1,5 +1,5 @@
-//! One life of a daemon, on a host of turmoil's: it is killed at any await, at times together with the power of its
-//! host, and started again from what its disk kept.
+//! Runs a daemon on a turmoil host. A test can kill it at any await, sometimes with a power cut,
+//! and restart it from what its disk kept.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -17,9 +17,10 @@ use super::platform;
 use super::stage::{self, Order, Software};
 use super::world::World;
 
-/// In a hundred kills: how often what was not synced is lost.
+/// The percentage of kills that are power cuts, which lose unsynced writes.
 const POWER_CUTS: u64 = 50;
 
+/// One run of a daemon, from its start until it is killed.
 pub struct Life {
     pub member_service: Arc<MemberService>,
     pub published: Arc<Published>,
@@ -41,7 +42,7 @@ impl Life {
         let software: Software = Box::new(move || {
             Box::pin(replayed::drawing(async move {
                 let (member_service, published) = open(place, world, ends).await;
-                // Whoever waits for it may have given up.
+                // The receiver may have been dropped.
                 let _ = tell.send((member_service, published, Handle::current()));
                 std::future::pending().await
             }))
@@ -63,7 +64,7 @@ impl Life {
         self.handle.clone()
     }
 
-    /// Its clocks and timers run on; nothing reaches it and nothing leaves it.
+    /// Holds all messages to and from the daemon. Its clocks and timers keep running.
     pub fn freeze(&self) {
         for other in platform::others(self.address) {
             turmoil::hold(self.address, other);

@@ -1,4 +1,5 @@
-//! What the rounds stand on here: turmoil's addresses and wires, a directory in memory, clocks that the run moves.
+//! The environment of the replay suite: turmoil's addresses and links, in-memory directories and
+//! simulated clocks. It replaces the chaos suite's `platform` module.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,7 +13,7 @@ use aegis_updates_raft::platform::replayed::now_ms;
 use aegis_updates_raft::store::{HostClock, Moment};
 use tempfile::TempDir;
 
-/// Every kind of fault, and how often a long run must have met it, for each hundred seeds.
+/// Every kind of fault, with the minimum number of occurrences per 100 seeds of a long run.
 pub const FAULTS: &[(&str, u64)] = &[
     ("kill", 30),
     ("power_cut", 2),
@@ -33,19 +34,21 @@ pub const FAULTS: &[(&str, u64)] = &[
     ("database_dies", 5),
 ];
 
-/// What standing still is called: turmoil stops no clock of a host.
+/// The name under which `Life::freeze` is counted. Turmoil can hold a host's messages but cannot
+/// stop its clock.
 pub const STILL: &str = "hold";
 
 const PORT: u16 = 7_000;
-/// The wall clock when a run begins.
+/// The wall time at the start of a run.
 const BEGAN_MS: i64 = 1_800_000_000_000;
-/// By so much each host's clocks are ahead of those of the one before.
+/// How far each member's clocks are ahead of the previous member's.
 const SKEW_MS: u64 = 137;
 
 thread_local! {
     static WIRES: RefCell<Wires> = const { RefCell::new(Wires::new()) };
 }
 
+/// Each member's IP address, and the partitioned directions as `(from, to)` member IDs.
 struct Wires {
     ends: BTreeMap<u64, IpAddr>,
     cut: BTreeSet<(u64, u64)>,
@@ -64,7 +67,7 @@ pub fn begin() {
     WIRES.set(Wires::new());
 }
 
-/// Where a member is.
+/// Registers a member's IP address.
 pub fn wire(member: MemberId, address: IpAddr) {
     WIRES.with_borrow_mut(|wires| wires.ends.insert(member.0, address));
 }
@@ -76,7 +79,8 @@ pub fn others(address: IpAddr) -> Vec<IpAddr> {
     })
 }
 
-/// True: what is sent this way is lost, in the middle of connections as well.
+/// Partitions the given directions in turmoil, which also affects open connections. Returns true,
+/// so the caller does not need to filter messages.
 pub fn cut(ways: &BTreeSet<(u64, u64)>) -> bool {
     WIRES.with_borrow_mut(|wires| {
         for way in ways {
@@ -115,7 +119,7 @@ pub async fn listen(address: SocketAddr) -> TcpListener {
     TcpListener::bind(all).await.expect("the port is free")
 }
 
-/// In memory where the host has such a directory: a sync costs nothing there.
+/// Creates a directory in `/dev/shm` if that exists, because syncs are free there.
 pub fn empty_dir() -> TempDir {
     let memory = Path::new("/dev/shm");
     let made = match memory.is_dir() {

@@ -1,5 +1,7 @@
-//! Turmoil's stage: one client plays the round; what only the outside can do to a host it asks for, and gets between
-//! two steps.
+//! Runs one round in a turmoil simulation.
+//!
+//! The round is a turmoil client. Only code outside the simulation can start or crash a host, so
+//! the round queues an `Order`, which is carried out between two simulation steps.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -20,18 +22,19 @@ use super::platform;
 use super::round::{self, Ended};
 use super::setting::Setting;
 
-/// What a host runs until it is ended.
+/// The code that a turmoil host runs until it is crashed.
 pub type Software = Box<dyn FnOnce() -> Pin<Box<dyn Future<Output = turmoil::Result>>>>;
 
+/// A request to start a host, or to crash it and confirm.
 pub enum Order {
     Start(IpAddr, Software),
     End(IpAddr, oneshot::Sender<()>),
 }
 
-/// Nothing happens between two steps; a message takes one at least.
+/// The length of a simulation step, which is also the minimum latency of a message.
 const STEP: Duration = Duration::from_millis(2);
 const LATENCY_MAX: Duration = Duration::from_millis(12);
-/// Longer than any round may take to come to rest.
+/// Longer than any round may take to settle.
 const LASTS_MAX: Duration = Duration::from_secs(1_800);
 
 thread_local! {
@@ -39,7 +42,7 @@ thread_local! {
     static ORDERS: RefCell<VecDeque<Order>> = const { RefCell::new(VecDeque::new()) };
 }
 
-/// What panics say while a seed is played is kept with it.
+/// Installs a panic hook that records panics as violations of the seed that this thread is running.
 pub fn listen() {
     let usual = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
@@ -54,7 +57,7 @@ pub fn order(order: Order) {
     ORDERS.with_borrow_mut(|orders| orders.push_back(order));
 }
 
-/// One seed, from forming to judgement.
+/// Runs the round for one seed and returns its result, including any panics.
 pub fn play(seed: u64, setting: Setting, met: Arc<Met>) -> Ended {
     PANICS.set(Some(Vec::new()));
     let played = catch_unwind(AssertUnwindSafe(|| act(seed, setting, met)));
@@ -98,7 +101,7 @@ fn act(seed: u64, setting: Setting, met: Arc<Met>) -> turmoil::Result<Ended> {
     Ok(ended.expect("a round that is over has a result"))
 }
 
-/// Each host's next software.
+/// The code that each host runs at its next start.
 #[derive(Default)]
 struct Hosts(BTreeMap<IpAddr, Rc<RefCell<Option<Software>>>>);
 
@@ -108,7 +111,7 @@ impl Hosts {
             match order {
                 Order::End(address, done) => {
                     sim.crash(address);
-                    // Who asked may have gone.
+                    // The requester may have been dropped.
                     let _ = done.send(());
                 }
                 Order::Start(address, software) => match self.0.get(&address) {

@@ -1,10 +1,11 @@
-//! What the rounds need besides their world, where time is a run's own.
+//! The replay suite's version of the cluster tests' `support` module, which does not read the real
+//! clock.
 
 use std::time::{Duration, SystemTime};
 
 pub use super::calls::{CLUSTER, LATE, NoHost, TIMING, client, eventually, token};
 
-/// Certificates are made and checked by nobody here.
+/// Returns a fixed time. The replay suite has no TLS, so certificate validity does not matter.
 pub fn wall_now() -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_secs(1_800_000_000)
 }

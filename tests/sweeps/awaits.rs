@@ -1,5 +1,6 @@
-//! An update and a rollback whose future is dropped after each of its polls in turn: what was begun by
-//! then ends by itself or not at all, and the next daemon goes on.
+//! Tests cancellation safety by dropping the future of an update or rollback after each poll in
+//! turn. Work in progress may or may not finish. The old or the new binary must be installed, and a
+//! second run must complete the operation.
 
 use std::future::Future;
 use std::path::Path;
@@ -12,17 +13,17 @@ use crate::job::{Act, Job, Laid, release};
 use crate::support::origin::{Mode, Origin};
 use crate::tally::Tally;
 
-/// More polls than one update takes.
+/// More polls than one update needs.
 const POLLS_MAX: usize = 2_000;
 
-/// Polls what it holds so many times and then gives up, which drops it.
+/// Polls the inner future a limited number of times and then drops it.
 struct Limited<F> {
     inner: Pin<Box<F>>,
     left: usize,
 }
 
 impl<F: Future> Future for Limited<F> {
-    /// `None`: given up.
+    /// `None` if the poll limit was reached.
     type Output = Option<F::Output>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
@@ -32,7 +33,8 @@ impl<F: Future> Future for Limited<F> {
         self.left -= 1;
         match self.inner.as_mut().poll(context) {
             Poll::Ready(done) => Poll::Ready(Some(done)),
-            // The last poll leaves something under way; it is dropped there, not when it wakes.
+            // Give up now instead of at the next wakeup, so that the drop happens while work is in
+            // progress.
             Poll::Pending if self.left == 0 => Poll::Ready(None),
             Poll::Pending => Poll::Pending,
         }
@@ -51,7 +53,7 @@ fn a_rollback_dropped_at_any_await_leaves_old_or_new() {
 
 fn sweep(net: &'static str, act: Act) {
     let mut tally = Tally::new(net);
-    // On threads of its own, which no dropped future takes along.
+    // The origin gets its own runtime, which outlives the runtimes that are dropped.
     let beside = Runtime::new().unwrap();
     let origin = beside.block_on(Origin::start());
     let url = origin.offer("release", release("new"), Mode::Honest);
@@ -68,7 +70,7 @@ fn sweep(net: &'static str, act: Act) {
     panic!("no end within {POLLS_MAX} polls");
 }
 
-/// What the drop left installed; `None` when it came to its end before.
+/// Returns which binary was installed after the drop, or `None` if the operation finished first.
 fn play(act: Act, url: &str, polls: usize) -> Result<Option<&'static str>, String> {
     let root = tempfile::tempdir().unwrap();
     let job = Job::lay(root.path());
@@ -80,7 +82,7 @@ fn play(act: Act, url: &str, polls: usize) -> Result<Option<&'static str>, Strin
     }
     let ended = {
         let runtime = Runtime::new().unwrap();
-        // Dropping a runtime waits for what runs on its blocking threads, as a daemon's end does.
+        // Dropping a runtime waits for its blocking tasks, as a daemon's shutdown does.
         runtime.block_on(Limited {
             inner: Box::pin(job.run(act, url)),
             left: polls,

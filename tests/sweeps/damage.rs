@@ -1,5 +1,5 @@
-//! One bit is flipped in what a host keeps: a wrong binary never runs, and what can be fetched or built
-//! again heals.
+//! Flips one bit in a host's staged binary, backup or ledger. A corrupt binary must never be
+//! installed, and a file that can be downloaded or rebuilt must be repaired.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,17 +9,18 @@ use tokio::runtime::Runtime;
 use crate::job::{Act, Job, Laid, new, old};
 use crate::tally::Tally;
 
-/// Over a whole file, its first and last byte included.
+/// The number of positions to test. They are spread evenly from the first byte to the last.
 const PLACES: usize = 9;
 
-/// What is damaged, and what must come of it.
+/// The file to corrupt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Victim {
-    /// Fetched again.
+    /// The staged binary, which is downloaded again.
     Staged,
-    /// The only copy of the rollback: the rollback is refused, and the new binary stays.
+    /// The only copy of the previous binary. The rollback fails and the new binary stays installed.
     Kept,
-    /// Its mirror stands in. To act when neither can be read would be to act on an older one, or a wrong one.
+    /// The ledger, which its mirror replaces. If both are corrupt, the host must not act, because
+    /// it would rely on an old or wrong ledger.
     Ledger,
 }
 

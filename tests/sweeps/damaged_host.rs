@@ -1,5 +1,6 @@
-//! A real daemon is started on files of which a bit was flipped: it names what it cannot read and ends, or
-//! heals and agrees with the others. Its database serves all the while. `FLIPS=n` tries more places.
+//! Starts a real daemon on corrupted files. It must either exit and name what it cannot read, or
+//! recover and agree with the other members. Its database must keep running throughout. `FLIPS=n`
+//! tests more positions in each file.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -15,7 +16,7 @@ use crate::stage::{self, PATIENCE};
 use crate::support::wait::wait_for;
 use crate::tally::Tally;
 
-/// What is damaged.
+/// The file to corrupt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Victim {
     Ledger,
@@ -23,7 +24,7 @@ enum Victim {
     Image,
     /// The write-ahead log of the store.
     Wal,
-    /// Its table files.
+    /// A table (SST) file of the store.
     Table,
 }
 
@@ -93,7 +94,7 @@ async fn play(
             "healed"
         }
         Some(why) if why.contains("signal") => return Err(format!("{why}: {words}")),
-        // It never ran on the damage, so the whole copy is as new as what it replaces.
+        // The daemon never ran on the corrupt files, so the intact copy is still up to date.
         Some(_) if words.contains(updater.to_str().unwrap()) => {
             fs::remove_dir_all(&updater).unwrap();
             fs::rename(&aside, &updater).unwrap();
@@ -110,7 +111,7 @@ async fn play(
     Ok(outcome.to_owned())
 }
 
-/// Why it ended; `None`: it answers.
+/// Waits until the daemon responds (`None`) or exits (the reason).
 async fn goes_on_or_ends(cluster: &mut Cluster, name: &str) -> Option<String> {
     let member = host(cluster, name).ports.api.address();
     let api = cluster.api.clone();
@@ -136,7 +137,7 @@ fn file(updater: &Path, victim: Victim) -> Option<PathBuf> {
     }
 }
 
-/// Names grow with age.
+/// Returns the newest nonempty file with `extension`. Newer files have higher names.
 fn newest(directory: &Path, extension: &str) -> Option<PathBuf> {
     let entries = fs::read_dir(directory).ok()?;
     let paths = entries.map(|entry| entry.unwrap().path());
@@ -146,7 +147,8 @@ fn newest(directory: &Path, extension: &str) -> Option<PathBuf> {
         .max()
 }
 
-/// At `place.0` of `place.1` parts. JSON has no checksum, so it is cut there instead.
+/// Flips a bit at the fraction `position.0 / position.1` of the file. The identity file is JSON
+/// without a checksum, so it is truncated there instead.
 fn damage(path: &Path, victim: Victim, place: (u64, u64)) {
     let mut bytes = fs::read(path).unwrap();
     let at = usize::try_from(bytes.len() as u64 * place.0 / place.1).unwrap();

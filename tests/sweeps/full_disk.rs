@@ -1,4 +1,5 @@
-//! An update on a disk that is full at every size from "nothing fits" to "all fits", then with room again.
+//! Runs an update on disks of every size from "nothing fits" to "everything fits". The old or the
+//! new binary must be installed afterwards, and the update must succeed once there is space.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -8,14 +9,14 @@ use tokio::runtime::Runtime;
 use crate::job::{Act, Job, Laid, release};
 use crate::tally::Tally;
 
-/// One page: what a file system in memory gives out.
+/// One page, which is the allocation unit of tmpfs.
 const STEP: usize = 4096;
 
-/// A file system in memory, unmounted when dropped.
+/// A tmpfs mount, which is unmounted on drop.
 struct Small(PathBuf);
 
 impl Small {
-    /// `None`, said loudly, where this process may not mount.
+    /// Returns `None` and prints `skipped:` if this process may not mount.
     fn mount(at: &Path, bytes: usize) -> Option<Self> {
         let size = format!("size={bytes}");
         let mounted = Command::new("mount")
@@ -41,7 +42,7 @@ impl Small {
 
 impl Drop for Small {
     fn drop(&mut self) {
-        // Lazily, so that a panic leaves nothing mounted.
+        // Unmount lazily, so that a panic leaves nothing mounted.
         let _ = Command::new("umount").arg("-l").arg(&self.0).output();
     }
 }
@@ -50,7 +51,8 @@ impl Drop for Small {
 fn an_update_on_a_full_disk_leaves_old_or_new_and_goes_on_with_room() {
     let mut tally = Tally::new("full-disk");
     let file = release("new").len().div_ceil(STEP) * STEP;
-    // Installed, at the origin, staged, kept, prepared, and a ledger.
+    // An update needs space for five binaries (installed, origin, staged, backup, prepared) and a
+    // ledger.
     for bytes in (2 * file..7 * file).step_by(STEP) {
         match play(bytes) {
             Ok(None) => return,
@@ -63,7 +65,7 @@ fn an_update_on_a_full_disk_leaves_old_or_new_and_goes_on_with_room() {
 
 fn play(bytes: usize) -> Result<Option<String>, String> {
     let root = tempfile::tempdir().unwrap();
-    // Laying the host out must not fail: it is full only afterwards.
+    // Start with a large disk so that the setup succeeds, and shrink it afterwards.
     let Some(disk) = Small::mount(root.path(), 64 << 20) else {
         return Ok(None);
     };
@@ -88,7 +90,7 @@ fn play(bytes: usize) -> Result<Option<String>, String> {
     Ok(Some(format!("{left}-{ended}")))
 }
 
-/// A mounted file system cannot be made smaller than what is on it.
+/// Returns the bytes in use. A mounted file system cannot be shrunk below this size.
 fn used(at: &Path) -> usize {
     let room = rustix::fs::statvfs(at).unwrap();
     usize::try_from((room.f_blocks - room.f_bfree) * room.f_frsize).unwrap()

@@ -1,5 +1,6 @@
-//! One host's files without a cluster: the acts of an update and of a rollback, in the order and with the
-//! looks of the executor, for processes and futures that are cut short anywhere.
+//! Runs the file operations of an update or rollback on one host, without a cluster. They follow
+//! the executor's order and make its checks, so tests can interrupt them anywhere and run them
+//! again.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -18,7 +19,7 @@ use aegis_updates::base::digest::Digest;
 use aegis_updates::plans::origins::Origins;
 use rustix::fs::{XattrFlags, getxattr, setxattr};
 
-/// A killed predecessor's probe may hold the lock for a moment.
+/// The probe process of a killed run may hold the lock briefly.
 const LOCK_PATIENCE: Duration = Duration::from_secs(20);
 const ATTRIBUTE: &str = "user.origin";
 const MODE: u32 = 0o750;
@@ -30,12 +31,13 @@ pub enum Act {
     RollBack,
 }
 
+/// The directories of one host, under a common root.
 #[derive(Debug, Clone)]
 pub struct Job {
     root: PathBuf,
 }
 
-/// Everything about the installed file that must not change by accident.
+/// The properties of the installed file that must not change by accident.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Look {
     digest: Digest,
@@ -45,14 +47,14 @@ struct Look {
 }
 
 impl Job {
-    /// A host whose directories were laid before.
+    /// Opens a host whose directories already exist.
     pub fn at(root: &Path) -> Self {
         Self {
             root: root.to_owned(),
         }
     }
 
-    /// The old release installed, the new one at an origin.
+    /// Creates a host with the old release installed and the new one in its `origin` directory.
     pub fn lay(root: &Path) -> Self {
         let job = Self::at(root);
         for name in [
@@ -67,7 +69,8 @@ impl Job {
         }
         fs::write(job.install_path(), release("old")).unwrap();
         fs::set_permissions(job.install_path(), Permissions::from_mode(MODE)).unwrap();
-        // Not every file system has them; what was not set is then compared as absent.
+        // Not every file system supports extended attributes. The attribute is then compared as
+        // absent.
         let _ = setxattr(job.install_path(), ATTRIBUTE, b"ops", XattrFlags::empty());
         fs::write(job.dir("origin").join("release"), release("new")).unwrap();
         job
@@ -81,7 +84,8 @@ impl Job {
         self.root.join(name)
     }
 
-    /// Says which of the two it left behind, when it is wholly one of them.
+    /// Returns `"old"` or `"new"` if the installed file is exactly that release with its original
+    /// metadata, and an I9 violation otherwise.
     pub fn look(&self, laid: &Laid) -> Result<&'static str, String> {
         let found = look_at(&self.install_path());
         let expected = |digest| Look {
@@ -100,7 +104,7 @@ impl Job {
         }
     }
 
-    /// What lies beside the install path after everything was finished: nothing.
+    /// Checks that no temporary file remains beside the install path.
     pub fn is_tidy(&self) -> Result<(), String> {
         let beside: Vec<_> = fs::read_dir(self.dir("host"))
             .unwrap()
@@ -125,11 +129,12 @@ impl Job {
         self.note()
     }
 
-    /// The ledger is written before and after the acts.
+    /// Writes the ledger, as the daemon does before and after its actions.
     fn note(&self) -> Result<(), String> {
         let file = LedgerFile::new(&self.dir("ledger"), &self.dir("supervisor"));
         let mut ledger = file.load(&"n1".parse().unwrap()).map_err(said)?;
-        // A daemon's first write replaces the files, and later ones overwrite them.
+        // Save twice: a daemon's first write replaces the files, and later ones overwrite them in
+        // place.
         file.save(&ledger).map_err(said)?;
         ledger.sequence += 1;
         file.save(&ledger).map_err(said)
@@ -178,7 +183,7 @@ impl Job {
     }
 }
 
-/// As the installed file was when it was laid.
+/// The state of the installed file when the host was created.
 pub struct Laid(Look);
 
 impl Laid {
@@ -199,7 +204,7 @@ fn look_at(path: &Path) -> Look {
     }
 }
 
-/// A program that runs, ends well, and is unlike the other one.
+/// Returns an executable that exits successfully and has a different digest for each `name`.
 pub fn release(name: &str) -> Vec<u8> {
     let mut bytes = fs::read("/bin/true").unwrap();
     bytes.extend_from_slice(name.as_bytes());

@@ -1,14 +1,15 @@
-//! Systematic sweeps: one crash after the other, at every place where one could matter, and after each
-//! the same questions: is the installed file wholly the old or the new one, does the plan come to its
-//! end, do the members agree. A share of each runs always, the whole on demand.
+//! Crash tests that sweep over every point at which a crash could matter.
 //!
-//! `LABELS=all` or `LABELS=swap.before,…` chooses fail points; `SYSCALLS=all` sweeps every system call; `CUTS=n`
-//! power cuts are ignored tests of their own.
+//! After each crash, they check that the installed file is the complete old or new binary, that the
+//! plan finishes, and that the members agree. A normal run covers a sample of each sweep.
+//!
+//! `LABELS=all` or `LABELS=swap.before,…` selects fail points, and `SYSCALLS=all` covers every
+//! system call. The power-cut test is ignored by default, and `CUTS=n` sets its length.
 
 #[path = "../support/mod.rs"]
 mod support;
 
-// It is the daemons' own; a part of it is used here.
+// Shared with the daemon tests. Only part of it is used here.
 #[allow(dead_code)]
 #[path = "../daemons/stage.rs"]
 mod stage;

@@ -1,7 +1,10 @@
-//! A member's disk has no room left, or none behind it: a file system whose device is out of room fails a sync
-//! once and may call the next one done. The member ends by the first write that fails, the others go on, nothing
-//! acknowledged is lost. With room the member comes back; where its disk lost what it had acknowledged, it stays up and
-//! takes no part, and a store that it cannot read it names. `RUNS=n` tries more.
+//! Tests a member whose file system, or the device under it, runs out of space. On a full device, a
+//! sync fails once and the next may falsely report success.
+//!
+//! The member must exit at the first failed write, the others must continue, and no acknowledged
+//! write may be lost. Once there is space, the member rejoins. If its disk lost acknowledged data,
+//! it stays up without participating. If its store is unreadable, it exits and names the store.
+//! `RUNS=n` sets the number of runs.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -21,7 +24,7 @@ use crate::support::wait::{wait_for, wait_until};
 use crate::tally::Tally;
 
 const ROOM: u64 = 256 << 20;
-/// What is left of it when writing begins; a store makes use of less than the last of these.
+/// The free bytes when the writes start. A store uses less than the largest of these.
 const LEFT: [u64; 4] = [0, 8 << 10, 64 << 10, 256 << 10];
 const WRITES_MAX: usize = 1_500;
 const WRITE_PATIENCE: Duration = Duration::from_secs(20);
@@ -30,7 +33,7 @@ const WRITE_PATIENCE: Duration = Duration::from_secs(20);
 enum Kind {
     /// The file system itself is full.
     Full,
-    /// The device under it is: syncs fail, then lie.
+    /// The underlying device is full, so syncs fail and then falsely succeed.
     Lies,
 }
 
@@ -82,7 +85,7 @@ async fn struck(
     }
     disk.fill(left);
     let acknowledged = write_until_ended(cluster, &name).await?;
-    // The others go on without it, whoever led.
+    // The other members must keep accepting writes, even if the leader exited.
     let after = write(cluster, "after").await;
     after.map_err(|why| format!("the others do not go on: {why}"))?;
     disk.make_room().await;
@@ -92,7 +95,7 @@ async fn struck(
             let host = host(cluster, &name);
             tokio::select! {
                 () = armed::members_agree(cluster) => "came-back",
-                () = wait_until(PATIENCE, "it says that it takes no part", async || takes_no_part(host)) => "takes-no-part",
+                () = wait_until(PATIENCE, "the member reports that it no longer participates", async || takes_no_part(host)) => "takes-no-part",
             }
         }
         Some(why) => {
@@ -115,13 +118,13 @@ async fn struck(
     Ok(format!("{outcome}-{kind:?}"))
 }
 
-/// The others remember more of this member than its disk kept.
+/// Returns whether the member has logged that its disk lost data which it had acknowledged.
 fn takes_no_part(host: &Host) -> bool {
     let log = fs::read_to_string(host.daemon_log()).unwrap();
     log.contains("was restored from an older copy and no longer takes part")
 }
 
-/// The member is asked for until it leads again.
+/// Requests a leadership transfer to the member until it is the leader.
 async fn lead_again(cluster: &Cluster, name: &str) {
     let mut tries = 0;
     wait_for(PATIENCE, "it leads again", async || {
@@ -129,14 +132,15 @@ async fn lead_again(cluster: &Cluster, name: &str) {
         let body = json!({ "to": name });
         let key = format!("transfer-{name}-{tries}");
         let path = "/cluster/leader";
-        // Refused where it leads already.
+        // The request is rejected if the member is already the leader.
         let _ = cluster.api.post(path, &body, &key, PATIENCE).await;
         (cluster.leader().await.ok()? == name).then_some(())
     })
     .await;
 }
 
-/// The answer that this key is given, if it is acknowledged.
+/// Creates a join token with the idempotency key `key`, and returns its ID if the write is
+/// acknowledged.
 async fn write(cluster: &Cluster, key: &str) -> Result<String, String> {
     let (path, body) = ("/cluster/join-tokens", json!({}));
     let answer = cluster.api.post(path, &body, key, WRITE_PATIENCE).await;
@@ -144,7 +148,7 @@ async fn write(cluster: &Cluster, key: &str) -> Result<String, String> {
     Ok(answer["id"].to_string())
 }
 
-/// Writes until the member has ended; what was acknowledged meanwhile.
+/// Writes until the member exits. Returns the key and ID of each acknowledged write.
 async fn write_until_ended(
     cluster: &mut Cluster,
     name: &str,
@@ -152,7 +156,7 @@ async fn write_until_ended(
     let mut acknowledged = Vec::new();
     for number in 0..WRITES_MAX {
         if cluster.host_mut(name).unwrap().ended().is_some() {
-            // Its child is gone; what is left is the record of it.
+            // The process has exited, so this only clears the testbed's handle.
             let _ = cluster.host_mut(name).unwrap().kill().await;
             return Ok(acknowledged);
         }
@@ -167,7 +171,7 @@ async fn write_until_ended(
     ))
 }
 
-/// Why it ended; `None`: it answers.
+/// Waits until the daemon responds (`None`) or exits (the reason).
 async fn answers_or_ends(cluster: &mut Cluster, name: &str) -> Option<String> {
     let member = host(cluster, name).ports.api.address();
     let api = cluster.api.clone();
@@ -183,10 +187,10 @@ async fn answers_or_ends(cluster: &mut Cluster, name: &str) -> Option<String> {
     .await
 }
 
-/// Room of a fixed size below a host's `updater` directory, and a ballast that takes it.
+/// A fixed-size disk mounted at a host's `updater` directory, which a ballast file can fill.
 struct Disk {
     kind: Kind,
-    /// Where the memory is mounted that bounds the room.
+    /// The mount point of the tmpfs that limits the space.
     room: PathBuf,
     updater: PathBuf,
 }
@@ -210,7 +214,8 @@ impl Disk {
             updater,
         };
         if kind == Kind::Lies {
-            // Larger than the room, so that only the room is ever short.
+            // The image is larger than the tmpfs, so the device fills up before the file system
+            // does.
             let image = fs::File::create(disk.image()).unwrap();
             image.set_len(2 * ROOM).unwrap();
             run("mkfs.ext4", &["-q", "-F", text(&disk.image())]);
@@ -231,7 +236,7 @@ impl Disk {
         run("mount", &["-o", "loop", text(&image), text(&self.updater)]);
     }
 
-    /// Takes all room but so many bytes.
+    /// Allocates all free space except `left` bytes.
     fn fill(&self, left: u64) {
         let ballast = fs::File::create(self.room.join("ballast")).unwrap();
         let none = rustix::fs::FallocateFlags::empty();
@@ -239,7 +244,7 @@ impl Disk {
             let room = rustix::fs::statvfs(&self.room).unwrap();
             let free = room.f_bavail * room.f_frsize;
             let taken = free.saturating_sub(left).max(1);
-            // Its other user may take room between the look and the taking.
+            // Retry, because the daemon may use space between the check and the allocation.
             match rustix::fs::fallocate(&ballast, none, 0, taken) {
                 Err(rustix::io::Errno::NOSPC) if free > 0 => {}
                 _ => return,
@@ -247,11 +252,11 @@ impl Disk {
         }
     }
 
-    /// Gives the room back; what lies only in the page cache of a device that failed is lost.
+    /// Frees the space. On a failed device, data that was only in the page cache is lost.
     async fn make_room(&self) {
         if self.kind == Kind::Lies {
             end_all_below(self.updater.parent().unwrap());
-            wait_until(PATIENCE, "the disk is let go", async || {
+            wait_until(PATIENCE, "the disk is unmounted", async || {
                 let output = Command::new("umount").arg(&self.updater).output();
                 output.unwrap().status.success()
             })
@@ -259,7 +264,7 @@ impl Disk {
         }
         fs::remove_file(self.room.join("ballast")).unwrap();
         if self.kind == Kind::Lies {
-            // Its exit status tells what it repaired.
+            // Ignore the exit status, which is nonzero after a repair.
             let _ = Command::new("e2fsck")
                 .args(["-f", "-y", text(&self.image())])
                 .output();
@@ -270,7 +275,7 @@ impl Disk {
 
 impl Drop for Disk {
     fn drop(&mut self) {
-        // Lazily, so that a panic leaves nothing mounted.
+        // Unmount lazily, so that a panic leaves nothing mounted.
         for directory in [&self.updater, &self.room] {
             let _ = Command::new("umount").arg("-l").arg(directory).output();
         }

@@ -1,4 +1,4 @@
-//! A plan for one node, and who leads meanwhile.
+//! Helpers for the crash tests: look up a host or the leader, and start a plan for a single node.
 
 use aegis_updates::base::ids::PlanId;
 use aegis_updates::plans::strategy::OnNodeFailure;
@@ -16,17 +16,17 @@ pub fn host<'a>(cluster: &'a Cluster, name: &str) -> &'a Host {
 }
 
 pub async fn leader(cluster: &Cluster) -> String {
-    wait_for(PATIENCE, "somebody leads", async || {
+    wait_for(PATIENCE, "a leader is elected", async || {
         cluster.leader().await.ok()
     })
     .await
 }
 
-/// A plan for this node alone, executed as soon as every gate is green.
+/// Creates a plan for `node` only, and executes it as soon as the safety checks pass.
 pub async fn start(cluster: &Cluster, release: &Release, url: &str, node: &str) -> PlanId {
     let mut body = acts::body(cluster, release, url, OnNodeFailure::RollbackNode);
     body["nodes"] = json!([node]);
-    // While members are killed a creation may be refused for want of a quorum.
+    // Retry, because the cluster may have no quorum while members are being killed.
     wait_for(PATIENCE, "the plan is begun", async || {
         let key = format!("create-{}", release.version);
         cluster.api.begin_plan(&body, &key).await.ok()

@@ -1,5 +1,8 @@
-//! The order of what makes a swap durable, read from the system calls of a real daemon in a roll: the new
-//! file is written, synced, the restart permit is in the log, the rename, the directory's sync, the stop.
+//! Checks with `strace` that a real daemon makes a binary swap durable before it stops the
+//! database.
+//!
+//! The required order is: write the new file, sync it, log the restart permit, rename the file,
+//! sync the directory, stop the database.
 
 use std::time::Duration;
 
@@ -14,7 +17,7 @@ use crate::support::strace::{Strace, is_here};
 use crate::tally::Tally;
 
 const CALLS: &str = "trace=write,pwrite64,writev,sendto,sendmsg,copy_file_range,sendfile,ioctl,fsync,fdatasync,rename,renameat,renameat2";
-/// A traced daemon is slow.
+/// The timeout for the roll. It is long because a traced daemon is slow.
 const BOUND: Duration = Duration::from_secs(180);
 
 #[tokio::test(flavor = "multi_thread")]
@@ -29,7 +32,8 @@ async fn a_swap_is_durable_before_the_database_is_stopped() {
     let node = names.into_iter().find(|name| *name != leader).unwrap();
     let log = cluster.directory().join("strace");
     let pid = host(&cluster, &node).daemon_pid().unwrap();
-    // Enough of each call to see the begin in an entry of the log, and the paths behind descriptors.
+    // `-s` prints enough data to see the permit in a log entry, and `-y` prints the paths of file
+    // descriptors.
     let Some(strace) = Strace::attach(pid, &["-y", "-s", "2048", "-e", CALLS], &log).await else {
         return;
     };
@@ -58,7 +62,7 @@ async fn roll(cluster: &mut Cluster, node: &str) {
         .unwrap_or_else(|last| panic!("no end; last: {last}"));
 }
 
-/// Lines of the trace, counted from one.
+/// The line of the trace, counted from 1, at which each step of the swap happened.
 #[derive(Debug, Default)]
 struct Order {
     written: Option<usize>,
@@ -76,7 +80,8 @@ impl Order {
         let install = format!("\"{directory}/database\"");
         let synced_directory = format!("<{directory}>");
         let calls = calls(trace);
-        // The last of each before the next: earlier ones belong to an earlier step.
+        // Locate the rename first, because the permit and the directory sync are identified
+        // relative to it.
         let renamed = calls.iter().find(|call| {
             call.text.contains("rename")
                 && call.text.contains(&install)
@@ -107,7 +112,7 @@ impl Order {
         order
     }
 
-    /// What was covered, or what came too early.
+    /// Returns the outcome for the tally, or an error that names the missing or early step.
     fn is_in_order(&self) -> Result<String, String> {
         let in_order = [
             ("the file is written", self.written),
@@ -129,14 +134,14 @@ impl Order {
     }
 }
 
-/// A system call from the line on which it began to that on which it ended.
+/// A system call, with the trace lines on which it started and finished.
 struct Call {
     text: String,
     begin: usize,
     end: usize,
 }
 
-/// Joins what strace tears apart when threads overlap.
+/// Parses a trace, rejoining the calls that `strace` splits across lines when threads overlap.
 fn calls(trace: &str) -> Vec<Call> {
     let mut done = Vec::new();
     let mut torn: Vec<(String, Call)> = Vec::new();

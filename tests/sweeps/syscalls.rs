@@ -1,5 +1,6 @@
-//! Every system call of one update and one rollback: the process is killed as it makes the N-th, or the
-//! call fails with EIO; then a new process goes on.
+//! Uses `strace` to kill the process or inject `EIO` at each system call of an update and a
+//! rollback. The old or the new binary must be installed afterwards, and a new process must
+//! complete the operation.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -13,10 +14,12 @@ use crate::job::{Act, Job, Laid};
 use crate::support::strace::{Strace, is_here};
 use crate::tally::Tally;
 
-/// Tells a copy of this test what to do, and where.
+/// The environment variable that passes the operation and the host's directory to the child
+/// process.
 const CHILD: &str = "SWEEP_CHILD";
 
-/// Calls that change a file or a name, or that make a change last; one kind each, whatever its form.
+/// The system calls that modify files or make changes durable. Each entry groups the variants of
+/// one call.
 const CALLS: [&str; 12] = [
     "rename,?renameat,renameat2",
     "fsync",
@@ -31,9 +34,9 @@ const CALLS: [&str; 12] = [
     "fsetxattr,?setxattr",
     "flock",
 ];
-/// More of one kind than one update makes.
+/// More calls of one kind than an update makes.
 const NTH_MAX: usize = 400;
-/// An act takes a fraction of a second.
+/// An operation normally takes a fraction of a second.
 const HANGS_AFTER: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Clone, Copy)]
@@ -42,7 +45,7 @@ enum Fault {
     Eio,
 }
 
-/// Of each kind of call every so many-th in an ordinary run; every one with `SYSCALLS=all`.
+/// Returns the step between tested calls of one kind: 8 normally, and 1 with `SYSCALLS=all`.
 fn stride() -> usize {
     match std::env::var("SYSCALLS").as_deref() {
         Ok("all") => 1,
@@ -67,7 +70,8 @@ async fn sweep(net: &'static str, act: Act) {
     let mut tally = Tally::new(net);
     for (number, calls) in CALLS.into_iter().enumerate() {
         for fault in [Fault::Kill, Fault::Eio] {
-            // Each kind begins elsewhere, so that an ordinary run has first ones and later ones.
+            // Each kind starts at a different offset, so that a normal run covers both first and
+            // later calls.
             let mut nth = 1 + number % stride();
             while nth <= NTH_MAX {
                 let name = format!("{fault:?}:{}", calls.split(',').next().unwrap());
@@ -83,7 +87,8 @@ async fn sweep(net: &'static str, act: Act) {
     tally.end();
 }
 
-/// Whoever renamed it may have died before the directory was synced.
+/// A file that is already in place must be synced again, because the process that renamed it may
+/// have died before it synced the directory.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_lies_there_already_is_synced_before_it_counts() {
     if !is_here() {
@@ -107,7 +112,8 @@ async fn what_lies_there_already_is_synced_before_it_counts() {
     }
 }
 
-/// What the fault left installed; `None` when there were fewer such calls.
+/// Returns which binary was installed after the fault, or `None` if the process made fewer than
+/// `nth` such calls.
 async fn play(
     act: Act,
     calls: &str,
@@ -134,7 +140,8 @@ async fn play(
         return Ok(None);
     };
     go(&mut child).await;
-    // The write that failed may have been the one by which the runtime wakes itself: a process that hangs so is ended.
+    // The failed write may have been the runtime's own wakeup, which hangs the process. Kill it in
+    // that case.
     if timeout(HANGS_AFTER, child.wait()).await.is_err() {
         child.kill().await.unwrap();
     }
@@ -154,7 +161,8 @@ async fn play(
     Ok(met.then_some(left))
 }
 
-/// A copy of this test that waits for a line before it begins.
+/// Spawns this test binary as a child that waits for a line on stdin before it starts the
+/// operation.
 async fn begin(root: &Path, act: Act) -> Child {
     let mut child = Command::new(std::env::current_exe().unwrap())
         .args([
@@ -180,11 +188,11 @@ async fn begin(root: &Path, act: Act) -> Child {
 }
 
 async fn go(child: &mut Child) {
-    // A child that was killed as it read has had its fault.
+    // The write can fail if the injected fault has already killed the child.
     let _ = child.stdin.as_mut().unwrap().write_all(b"go\n").await;
 }
 
-/// The whole act in a fresh process, undisturbed.
+/// Runs the whole operation in a new process, without faults.
 async fn finish(root: &Path, act: Act) -> Result<(), String> {
     let mut child = begin(root, act).await;
     go(&mut child).await;

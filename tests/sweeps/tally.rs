@@ -1,4 +1,5 @@
-//! What a sweep did, in the one line that the table of a long run is made of.
+//! Counts the runs, faults, outcomes and violations of a sweep, and prints them as the summary line
+//! that `cargo xtask nets` reads.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -26,7 +27,7 @@ impl Tally {
         }
     }
 
-    /// One run with this fault; how it ended, or what was violated.
+    /// Records one run with `fault`. The outcome is how the run ended, or the violation.
     pub fn ran(&mut self, fault: &str, outcome: Result<String, String>) {
         self.runs += 1;
         *self.faults.entry(fault.to_owned()).or_default() += 1;
@@ -39,7 +40,7 @@ impl Tally {
         }
     }
 
-    /// Prints the line; fails the test when there was a violation.
+    /// Prints the summary line, and panics if there was a violation.
     pub fn end(self) {
         println!("{self}");
         assert!(

@@ -1,5 +1,5 @@
-//! What a daemon does to its model host: how long each act takes, when its effect falls, what it gives. A
-//! daemon that dies drops the act before its effect, or after it.
+//! Implements the agent's actions (`HostEffects`) on a model host. Each action has a random delay
+//! before and after its effect, so a daemon can be killed on either side of it.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -32,7 +32,7 @@ pub struct ModelEffects {
     pub acts: AtomicU64,
 }
 
-/// Says that the act is over, however it ends.
+/// A guard that marks the action as finished when it is dropped, including on cancellation.
 struct Acting<'a> {
     hands: &'a ModelEffects,
     number: u64,
@@ -144,7 +144,7 @@ impl ModelEffects {
         })
     }
 
-    /// One signal, then waits for the end; asked again, it only goes on waiting.
+    /// Signals the process once and waits for it to exit. A repeated call only continues to wait.
     async fn stop(&self, timeout: Millis) -> Result<Gave, Failure> {
         let lasts = self.random.lock().unwrap().between(20, 250);
         self.fleet.with(|hosts| {
@@ -180,7 +180,7 @@ fn effect(hosts: &mut Hosts, name: &NodeName, act: &Effect) -> Result<Gave, Fail
             holds(host.backups.contains(digest), "no such backup")
         }
         Effect::Drain { .. } => {
-            // Not ready, it takes no traffic already.
+            // A node that is not ready is already out of rotation.
             let away = host.ready && !host.drained;
             host.drained = true;
             if away {
@@ -226,7 +226,7 @@ fn effect(hosts: &mut Hosts, name: &NodeName, act: &Effect) -> Result<Gave, Fail
         Effect::Check { .. } | Effect::Data(_) => Ok(Gave::Nothing),
         Effect::AskPeers { .. } => Ok(Gave::Peers(hosts.peers_of(name))),
         Effect::Stop { .. } | Effect::Stage { .. } => {
-            unreachable!("they wait, and are done elsewhere")
+            unreachable!("`run` handles the actions that wait")
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Last night's backup of a host's data directory.
+//! Copies a member's directory and restores it later, like a nightly backup of the host.
 
 use std::fs;
 use std::path::Path;
@@ -36,7 +36,8 @@ impl Backup {
     }
 }
 
-/// A kill ends a member's tasks, and not the threads of its store: they may still write files and remove others.
+/// Waits until RocksDB has released its lock file. A kill stops the member's tasks but not the
+/// store's threads, which may still write and delete files.
 pub async fn until_closed(dir: &Path) {
     let (lock, end) = (dir.join("raft/db/LOCK"), Instant::now() + LATE);
     let is_lock = |open: fs::DirEntry| fs::read_link(open.path()).is_ok_and(|file| file == lock);

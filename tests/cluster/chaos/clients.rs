@@ -1,5 +1,5 @@
-//! Clients at any member: they read, leave traces, and steer plans as operators do. Each waits for one answer
-//! at a time and writes down what it was told.
+//! Simulated clients that read, write tokens and control plans as operators do. Each sends one
+//! request at a time to a random member and records the response in the history.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,17 +21,19 @@ use super::random::Random;
 use super::setting::shelve;
 use super::world::World;
 
-/// Plans that one round may make; those of operators who take a finished one back not counted.
+/// The maximum number of plans that clients create in a round. Rollbacks of finished plans can
+/// exceed it.
 const PLANS_MAX: usize = 6;
 
-/// One person with a terminal.
+/// One simulated operator.
 pub struct Client {
     pub world: Arc<World>,
     pub random: Random,
-    /// How many in a hundred requests steer.
+    /// The percentage of requests that create or control a plan.
     pub steers: u64,
-    /// Between two requests, in milliseconds, at least and at most.
+    /// The minimum and maximum delay between two requests, in milliseconds.
     pub pause: (u64, u64),
+    /// The number of tokens written so far, which makes their names unique.
     pub traces: u64,
     pub number: u64,
 }
@@ -63,10 +65,11 @@ impl Client {
         if state.head.applied.is_multiple_of(4) {
             self.world.watch.compare(MemberId(0), &state);
         }
-        // A copy: the members' own is theirs to change.
+        // Return a deep copy, so that the client does not hold on to the member's own state.
         Some(Arc::new(State::clone(&state)))
     }
 
+    /// Sends a random plan command that suits `state`.
     async fn steer(&mut self, state: &State) {
         let drawn = self.random.between(0, 99);
         if let Some(plan) = state.live_plan() {
@@ -183,7 +186,7 @@ impl Client {
         }
     }
 
-    /// Any node, or one that failed.
+    /// Builds a command that skips a random node, or a random failed node if `failed_only` is set.
     fn skip(&mut self, plan: &Plan, failed_only: bool) -> Option<(&'static str, Command)> {
         let failed = |status: &progress::Status| {
             matches!(
@@ -198,7 +201,7 @@ impl Client {
         Some(("skip", Command::SkipNode(SkipNode { plan, node })))
     }
 
-    /// Says it, and writes down what is known of it.
+    /// Submits a plan command and records its outcome in the history.
     pub async fn say(&self, plan: PlanId, event: &'static str, command: Command) {
         let history = &self.world.history;
         let began_ns = history.now_ns();
@@ -213,7 +216,7 @@ impl Client {
             Err(_) => return,
         };
         history.placed(event, began_ns, answer.index);
-        // Another answer changed nothing, and what it met is read often enough.
+        // Any other reply changed nothing, and the reads already sample the state often enough.
         let Reply::Plan { id, revision } = answer.reply else {
             return;
         };
@@ -231,9 +234,10 @@ impl Client {
     }
 }
 
+/// Returns the history entry for a command whose outcome is unknown.
 fn unknown(event: &'static str) -> Option<Did> {
     match event {
-        // It shows as a plan that nobody was told of.
+        // If the plan was created, it appears in a later read.
         "create" => None,
         "execute" => Some(Did::Executed { known: false }),
         _ => Some(Did::Steered {

@@ -1,4 +1,5 @@
-//! One member and its daemon's whole work, as its process has it. How that process lives and dies is not known here.
+//! Assembles one daemon for a chaos round: the Raft member, the leader's loops and the host driver.
+//! The `member` module decides how the daemon is run, frozen and killed.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -35,7 +36,8 @@ use super::watched::Watched;
 use super::world::World;
 use crate::support::{CLUSTER, LATE, NoHost, TIMING};
 
-/// What a host keeps while its daemon is dead.
+/// The part of a member that survives while its daemon is dead: its identity, address, directory
+/// and keys.
 pub struct Place {
     pub name: NodeName,
     pub id: MemberId,
@@ -45,18 +47,21 @@ pub struct Place {
     pub authority: Option<Authority>,
 }
 
-/// Images are built often, and little log is kept: who was away for a moment needs one.
+/// Builds Raft snapshots often and keeps little log, so that a member needs a snapshot after a
+/// short absence.
 const IMAGES: ImagePolicy = ImagePolicy {
     entries: 40,
     log_bytes: u64::MAX,
     keep: 16,
 };
 
-/// How a member's last word begins that gave up on a disk; this machine's may be busy for that long.
+/// The start of the fatal error for a stalled disk. A busy test machine can cause it, so it is not
+/// a violation.
 const STOOD_STILL: &str = "a Raft store operation has been blocked";
 const FREE_AGAIN: Duration = Duration::from_millis(20);
 
-/// Everything that a daemon does for consensus and for its own host; the database is a model.
+/// Starts the daemon's consensus and agent tasks on the current runtime. The database is a model.
+/// Fatal errors are ignored once `dying` is set.
 pub async fn open(
     place: Arc<Place>,
     world: Arc<World>,
@@ -99,7 +104,7 @@ pub async fn open(
     let member_service = MemberService::new(replica.clone(), identity, keys, Arc::new(NoHost));
     let member_service = Arc::new(member_service);
     assert!(slot.set(member_service.clone()).is_ok());
-    // Nobody ends these but the end of the runtime.
+    // These tasks run until the runtime shuts down.
     let (stop, stopped) = watch::channel(false);
     tokio::spawn(reconciler::run(
         replica.clone(),
@@ -203,7 +208,7 @@ fn driver(place: &Place, world: &World, member_service: Arc<MemberService>) -> D
     }
 }
 
-/// What a dead daemon held is free again soon after.
+/// Opens the store, retrying until the previous daemon has released it.
 async fn open_store(place: &Place, owner: store::Identity, fatal: &Fatal) -> Store {
     let dir = place.dir.path().join("raft");
     let end = Instant::now() + LATE;

@@ -1,5 +1,8 @@
-//! The databases: a model of each host, in real time, shared by all daemons. They run on whatever becomes of
-//! the daemons; a parent beside each restarts what dies. What really happened is judged here (I2, I5, I7, I8).
+//! Models of the database hosts, shared by all daemons of a chaos round.
+//!
+//! The databases keep running whatever happens to the daemons, and a model supervisor restarts any
+//! that crash. The models know what really happened on each host, so I2, I5, I7 and I8 are checked
+//! here.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -14,15 +17,17 @@ use aegis_updates_testbed::rules::{i02, i05, i07, i08};
 
 use super::host::{Host, Shelf};
 
-/// The parent waits this long before it starts a database again that ended by itself.
+/// How long the supervisor waits before it restarts a crashed database.
 const BACKOFF_MS: u64 = 300;
-/// How often a database tells the others that it is there.
+/// The interval of a database's heartbeats to its peers.
 const HEARTBEAT_MS: u64 = 100;
 
 pub struct Fleet(pub Mutex<Hosts>);
 
 pub struct Hosts {
+    /// The releases that exist, by digest.
     pub shelf: Shelf,
+    /// The digest of the binary that every host starts with.
     pub old: Digest,
     pub all: BTreeMap<NodeName, One>,
     /// The strategy's `max_unavailable`, which all plans of a round share.
@@ -31,6 +36,7 @@ pub struct Hosts {
     pub wrong: Vec<String>,
 }
 
+/// A model host, and the bookkeeping needed to check invariants on it.
 pub struct One {
     pub host: Host,
     switch: Option<Switch>,
@@ -38,23 +44,27 @@ pub struct One {
     restart_at_ms: Option<u64>,
     alive_ms: u64,
     healthy_at_last_look: bool,
-    /// And it was at the last look before the act that now runs was begun: that one the act rests on.
+    /// Whether the database was healthy at the last probe before the current action started. The
+    /// agent based the action on that probe.
     healthy_when_told: bool,
     down_by_plan: bool,
-    /// Since it was taken from traffic.
+    /// Whether the database has been stopped since it was taken out of rotation.
     was_stopped: bool,
+    /// The number of the action in progress.
     acting: Option<u64>,
     newest_acting: Generation,
-    /// What its ledger said last: its newest generation, and whether it acts alone.
+    /// From the last saved ledger: the newest generation, and whether the host is in isolated
+    /// recovery.
     ledger: (Generation, bool),
     swaps: BTreeMap<(Generation, Digest), u32>,
     stops: BTreeMap<Generation, u32>,
-    /// Removed from the cluster: no longer anybody's to count.
+    /// Whether the node was removed from the cluster. It then no longer counts as unavailable.
     gone: bool,
-    /// Its member is an older copy of itself.
+    /// Whether the member was restored from an older copy and no longer participates.
     is_outdated: bool,
-    /// Its ledger is one, and may have it leave the balancer for work that was done long ago: no plan does that. True once
-    /// its daemon has read it.
+    /// Set while the ledger is a restored copy, and true once the daemon has loaded it. Such a
+    /// ledger may drain the node for an update that finished long ago, which must not be attributed
+    /// to a plan.
     relives: Option<bool>,
 }
 
@@ -70,6 +80,7 @@ impl Fleet {
         }))
     }
 
+    /// Advances the models to the current time, then runs the closure on them.
     pub fn with<T>(&self, look: impl FnOnce(&mut Hosts) -> T) -> T {
         let mut hosts = self.0.lock().unwrap();
         hosts.beat();
@@ -78,7 +89,7 @@ impl Fleet {
 }
 
 impl Hosts {
-    /// A host with its database running.
+    /// Adds a host and starts its database.
     pub fn add(&mut self, name: &NodeName, number: usize) {
         let one = One {
             host: Host::new(number, self.old),
@@ -114,7 +125,8 @@ impl Hosts {
         one.acting = None;
     }
 
-    /// Its ledger is an older one: it may do again what it did, and never stop a database that serves.
+    /// Records that the host's ledger was restored from a backup. The host may repeat earlier
+    /// actions, but must never stop a serving database.
     pub fn put_back(&mut self, name: &NodeName) {
         let one = self.one(name);
         (one.newest_acting, one.acting) = (Generation::default(), None);
@@ -134,7 +146,7 @@ impl Hosts {
         }
     }
 
-    /// Time passes for every database, and what can be seen from outside is looked at.
+    /// Advances every database to the current time and observes its readiness.
     pub fn beat(&mut self) {
         let now = now_ms();
         let due: Vec<NodeName> = self
@@ -162,7 +174,8 @@ impl Hosts {
             }
             one.host.ready = ready;
             one.relives = one.relives.filter(|reads| !(*reads && ready));
-            // Whatever ails it now, a plan has let go of one that it never stopped.
+            // If a plan releases a database that it never stopped, any remaining outage is not the
+            // plan's.
             let let_go = one.host.ready && !one.host.drained && !one.was_stopped;
             if one.host.serves(now) || let_go {
                 one.down_by_plan = false;
@@ -174,12 +187,13 @@ impl Hosts {
         }
     }
 
-    /// The act that its daemon runs takes a database from traffic.
+    /// Records that the daemon's current action takes the database out of rotation.
     pub fn taken_away_by_act(&mut self, name: &NodeName) {
         let served = self.one(name).healthy_when_told;
         self.taken_away(name, served);
     }
 
+    /// Counts the database as taken down by a plan if it was serving, and checks I2.
     fn taken_away(&mut self, name: &NodeName, served: bool) {
         let one = self.one(name);
         if served && !one.gone && !one.down_by_plan {
@@ -233,7 +247,7 @@ impl Hosts {
         one.acting = one.acting.filter(|acting| *acting != number);
     }
 
-    /// A rename with effect.
+    /// Records a swap that changed the installed file, and checks that it happens only once (I8).
     pub fn swapped(&mut self, name: &NodeName, to: Digest) {
         let one = self.one(name);
         let (generation, alone) = one.ledger;
@@ -243,11 +257,12 @@ impl Hosts {
         self.judged("I8", name, judged);
     }
 
-    /// A stop of a living process; the strategy allows one retry of a restart.
+    /// Records a stop of a running process. I8 allows two, because the strategy permits one retry
+    /// of a restart.
     pub fn stopped(&mut self, name: &NodeName) {
         let one = self.one(name);
         if one.is_outdated && one.host.is_healthy(now_ms()) {
-            let what = format!("{name}: an older copy of its member stops a database that serves");
+            let what = format!("{name}: a restored, outdated member stopped a serving database");
             self.wrong.push(what);
             return;
         }
@@ -259,6 +274,7 @@ impl Hosts {
         self.judged("I8", name, judged);
     }
 
+    /// Returns what a health probe sees, and remembers whether the database was healthy.
     pub fn looked(&mut self, name: &NodeName) -> (Database, Option<Seen>) {
         let now = now_ms();
         let one = self.one(name);
@@ -283,7 +299,7 @@ impl Hosts {
         (database, seen)
     }
 
-    /// Other healthy databases, with when they last heard this one.
+    /// Returns the other healthy databases, with the time at which each last saw this one.
     pub fn peers_of(&self, name: &NodeName) -> BTreeMap<String, Option<u64>> {
         let now = now_ms();
         let heard = self.all.get(name).map_or(0, |one| one.alive_ms) / HEARTBEAT_MS * HEARTBEAT_MS;
@@ -296,7 +312,7 @@ impl Hosts {
             .collect()
     }
 
-    /// Left in the cluster, healthy, and still kept from traffic.
+    /// Describes a healthy node that is still in the cluster but out of rotation, if there is one.
     pub fn left_out(&self) -> Option<String> {
         let now = now_ms();
         let mut here = self.all.iter().filter(|(_, one)| !one.gone);
@@ -312,7 +328,8 @@ impl Hosts {
 }
 
 impl One {
-    /// Its process ends when its time has come; true when the parent is to start it now.
+    /// Ends the process if its exit time has passed. Returns true if the supervisor should start it
+    /// now.
     fn is_due(&mut self, now: u64) -> bool {
         if self.ends_at_ms.is_some_and(|at| at <= now) {
             self.ends_at_ms = None;

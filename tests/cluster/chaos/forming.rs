@@ -1,4 +1,5 @@
-//! How a cluster comes to be: one host forms it, the others join by whatever member answers.
+//! Builds the cluster of a chaos round: the first host forms it, and the others join through any
+//! member.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -26,6 +27,7 @@ use super::world::{PATIENCE, Seat, World};
 use crate::support::{CLUSTER, LATE, client, wall_now};
 
 impl World {
+    /// Starts the first member and forms the cluster.
     pub async fn found(self: Arc<Self>) {
         let (name, address) = self.new_host().await;
         let request = Request::create().unwrap();
@@ -54,7 +56,7 @@ impl World {
             replica.member().init(seat).await.unwrap();
             let form = replica.own(Command::FormCluster(founder));
             while replica.state().head.cluster.is_none() {
-                // It has to elect itself first.
+                // This fails until the member has elected itself.
                 let _ = replica.submit(form.clone()).await;
             }
         })
@@ -83,7 +85,7 @@ impl World {
         }
     }
 
-    /// A new host joins by whatever member answers, and tries until it is in.
+    /// Adds a new host, which retries its join through random members until it is admitted.
     pub async fn join(self: Arc<Self>) -> NodeName {
         let (name, address) = self.new_host().await;
         let secret = Digest::of(format!("ticket of {name}").as_bytes());
@@ -113,10 +115,10 @@ impl World {
         };
         let began = Instant::now();
         let admitted = loop {
-            assert!(began.elapsed() < RESTS_WITHIN, "nobody admits {name}");
+            assert!(began.elapsed() < RESTS_WITHIN, "no member admitted {name}");
             let door = self.any();
             let call = client(token.clone());
-            // Refused when it is there already.
+            // Ignore the result, because the command is rejected if the token already exists.
             let put = async move |member_service: Arc<MemberService>| {
                 drop(member_service.submit(call).await)
             };
@@ -160,6 +162,7 @@ impl World {
         (name, address)
     }
 
+    /// Starts a member's daemon in an empty directory and adds it to `members`.
     async fn sit(
         self: Arc<Self>,
         name: NodeName,

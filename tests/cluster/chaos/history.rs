@@ -1,5 +1,5 @@
-//! What clients asked of which plan, when, and what they were told: the record that is judged when a round
-//! has ended.
+//! Records the clients' requests, with their times and responses. At the end of a round, the
+//! history is checked for lost writes (I12) and linearizability (I13).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -25,7 +25,7 @@ struct Kept {
     tokens: BTreeMap<String, Written>,
 }
 
-/// When it began and ended, and every plan's revision and status.
+/// A read's start and end times, and the revision and status that it saw for each plan.
 type Read = (u64, u64, BTreeMap<PlanId, (u64, &'static str)>);
 
 impl Default for History {
@@ -57,6 +57,7 @@ impl History {
         });
     }
 
+    /// Records an acknowledged write and its log index, for the real-time order check.
     pub fn placed(&self, what: &str, began_ns: u64, index: u64) {
         let ended_ns = self.now_ns();
         self.kept.lock().unwrap().placed.push(Placed {
@@ -68,7 +69,8 @@ impl History {
         });
     }
 
-    /// A write whose answer told what it did; an unknown one has no end.
+    /// Records a write to a plan. If its outcome is not `known`, it has no end time and may take
+    /// effect at any later point.
     pub fn wrote(&self, plan: PlanId, began_ns: u64, known: bool, did: Did) {
         let ended_ns = if known { self.now_ns() } else { u64::MAX };
         let op = Op {
@@ -83,7 +85,7 @@ impl History {
         self.kept.lock().unwrap().tokens.insert(name, answer);
     }
 
-    /// Everything that is wrong with it, against what the cluster has in the end.
+    /// Checks the history against the cluster's final state and returns the violations.
     pub fn judge(&self, state: &State) -> Vec<String> {
         let kept = self.kept.lock().unwrap();
         let mut wrong = Vec::new();
@@ -127,7 +129,8 @@ impl Kept {
             .collect()
     }
 
-    /// Reads that lack the plan count from when somebody was told of it.
+    /// Returns the operations on one plan. A read that lacks the plan is included only if it
+    /// started after a client had learned of the plan.
     fn history_of(&self, plan: PlanId) -> Vec<Op> {
         let writes = self.writes.iter().filter(|(of, _)| *of == plan);
         let mut ops: Vec<Op> = writes.map(|(_, op)| op.clone()).collect();

@@ -1,5 +1,5 @@
-//! One life of a daemon, in a runtime of its own: so it can be killed at any await like a process, frozen like one,
-//! and started again from its disk.
+//! Runs a daemon in its own Tokio runtime, so that a test can treat it like a process: kill it at
+//! any await, freeze it, and restart it from its disk.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
@@ -12,7 +12,7 @@ use super::daemon::{Place, open};
 use super::world::World;
 use crate::support::LATE;
 
-/// One life of a daemon.
+/// One run of a daemon, from its start until it is killed.
 pub struct Life {
     pub member_service: Arc<MemberService>,
     pub published: Arc<Published>,
@@ -21,7 +21,7 @@ pub struct Life {
     dying: Arc<AtomicBool>,
 }
 
-/// Holds the only thread of a runtime.
+/// Blocks the runtime's only worker thread while the daemon is frozen.
 #[derive(Default)]
 struct Gate {
     shut: Mutex<bool>,
@@ -52,7 +52,7 @@ impl Life {
         self.runtime.handle().clone()
     }
 
-    /// Everything stands still but what a kernel or a disk does by itself.
+    /// Suspends all of the daemon's tasks. Work in the kernel or on the disk continues.
     pub fn freeze(&self) {
         *self.gate.shut.lock().unwrap() = true;
         let gate = self.gate.clone();
@@ -64,12 +64,13 @@ impl Life {
         self.gate.opened.notify_all();
     }
 
-    /// The round is over.
+    /// Stops the daemon at the end of the round.
     pub async fn end(self) {
         self.kill().await;
     }
 
-    /// Like a kill: every task ends at the await where it stands, nothing is said or handed over.
+    /// Simulates `SIGKILL`: every task is dropped at its current await, without a graceful shutdown
+    /// or a leadership handoff.
     pub async fn kill(self) {
         self.dying.store(true, Ordering::SeqCst);
         self.thaw();

@@ -1,4 +1,4 @@
-//! What the rounds met, by name: faults, what operators did, how plans ended.
+//! Counts what the rounds covered, by name: faults, operator commands and plan outcomes.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -18,7 +18,8 @@ impl Met {
         self.0.lock().unwrap().get(what).copied().unwrap_or(0)
     }
 
-    /// What this many rounds must have met, for the table of long runs.
+    /// Formats the minimum fault counts for this many rounds, for the results table of `cargo xtask
+    /// nets`.
     pub fn least(rounds: u64) -> String {
         let each = FAULTS
             .iter()
@@ -26,7 +27,7 @@ impl Met {
         format!("at least: {}", each.collect::<Vec<_>>().join(" "))
     }
 
-    /// The kinds that came up short in this many rounds.
+    /// Returns the kinds of fault that occurred too rarely for this many rounds.
     pub fn lacking(&self, rounds: u64) -> Vec<String> {
         let short = FAULTS
             .iter()

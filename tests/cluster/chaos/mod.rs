@@ -1,6 +1,12 @@
-//! Chaos in one process: real members with RocksDB, their reconcilers and their hosts' drivers, on model
-//! databases and a network that misbehaves. Rounds come from seeds; a seed's chances are the same each time,
-//! its timing is not. `ROUNDS` and `FROM` choose them.
+//! The cluster chaos suite: real members with RocksDB, reconcilers and host drivers, running in one
+//! process with model databases and a faulty network.
+//!
+//! A round (`round`) forms a cluster, runs clients (`clients`) while it injects faults (`faults`),
+//! waits for the cluster to settle, and checks the invariants. A seed determines a round's random
+//! choices but not its timing, so a failure may not reproduce. The replay suite runs the same
+//! modules deterministically, with its own `member` and `platform`.
+//!
+//! `ROUNDS` sets the number of rounds, `FROM` the first seed, and `AT_ONCE` the concurrency.
 
 mod acts;
 mod backup;
@@ -11,7 +17,7 @@ mod fleet;
 mod forming;
 mod history;
 #[path = "../../simulation/world/host.rs"]
-#[allow(dead_code)] // Another net's world uses the rest.
+#[allow(dead_code)] // The simulation suite uses the rest.
 mod host;
 mod member;
 mod met;
@@ -40,13 +46,15 @@ use self::met::Met;
 use self::random::Random;
 use self::setting::Setting;
 
-/// One CI run: no violation in six rounds says little by itself; the long run is on demand.
+/// The number of rounds in CI. Six rounds are only a smoke test, and long runs are started on
+/// demand.
 const ROUNDS_DEFAULT: u64 = 6;
-/// From here on every kind of fault must have come.
+/// A run with at least this many rounds must cover every kind of fault.
 const ROUNDS_THAT_COVER: u64 = 200;
-/// More than a round takes to form, to be troubled, and to come to rest: its members are all gone.
+/// Longer than a round needs to form, run and settle. A round that exceeds it has lost all its
+/// members.
 const ROUND_MAX: Duration = Duration::from_secs(600);
-/// A round mostly waits.
+/// Rounds spend most of their time waiting, so several run concurrently.
 const AT_ONCE_DEFAULT: u64 = 6;
 
 fn number(variable: &str, otherwise: u64) -> u64 {
@@ -59,7 +67,7 @@ fn number(variable: &str, otherwise: u64) -> u64 {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rounds() {
     let (from, count) = (number("FROM", 1), number("ROUNDS", ROUNDS_DEFAULT));
-    // RUST_LOG shows what the members say.
+    // Set `RUST_LOG` to see the members' logs.
     let log = tracing_subscriber::fmt().with_env_filter(EnvFilter::from_default_env());
     let _ = log.with_ansi(false).try_init();
     let began = Instant::now();
@@ -102,7 +110,10 @@ async fn rounds() {
     if count >= ROUNDS_THAT_COVER {
         eprintln!("{}", Met::least(count));
         let lacking = met.lacking(count);
-        assert!(lacking.is_empty(), "too little was met: {lacking:#?}");
+        assert!(
+            lacking.is_empty(),
+            "insufficient fault coverage: {lacking:#?}"
+        );
     }
 }
 

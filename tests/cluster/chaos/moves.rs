@@ -1,4 +1,5 @@
-//! Members that come and go, one of them at times put back from its host's backup.
+//! Membership changes during a chaos round: one member joins and another is removed, sometimes
+//! after it was restored from an old copy of its directory.
 
 use std::path::Path;
 use std::time::Duration;
@@ -20,13 +21,16 @@ use super::trouble::{Trouble, restart};
 use super::world::PATIENCE;
 use crate::support::client;
 
-/// What a member acknowledged is known to the others within ten seconds, and a cut may last for some. A younger copy nobody
-/// could tell from the newest, and no backup is as young.
+/// The minimum age of a backup before it is restored.
+///
+/// The other members learn within ten seconds what a member has acknowledged, and a partition can
+/// add several more. They could not tell a younger copy from the current one, and real backups are
+/// older.
 const REMEMBERED: Duration = Duration::from_secs(20);
 
 impl Trouble {
-    /// One comes, and then one goes: the founder stays, since it has the CA's key. At times the one that goes was put
-    /// back from an older copy of its directory, as its host's backup has it.
+    /// Adds a member and then removes another, which is sometimes restored from a backup first. The
+    /// founder is never removed, because it holds the CA's key.
     pub async fn move_members(&mut self) {
         self.moves_members = false;
         let Some(gone) = self.one_that_may_go() else {
@@ -36,10 +40,11 @@ impl Trouble {
             true => self.back_up(&gone).await,
             false => None,
         };
-        // Never left half way: a member that was admitted and has no daemon would be a trouble without end.
+        // Always finish the join. An admitted member without a daemon would be a permanent fault.
         self.world.clone().join().await;
         self.world.met.count("join");
-        // Nor is a member that takes no part any more.
+        // Likewise, an outdated member no longer participates, so it must be removed even after the
+        // fault phase.
         let outdated = match backup {
             Some((backup, at)) => {
                 sleep_until(at + REMEMBERED).await;
@@ -47,7 +52,8 @@ impl Trouble {
             }
             None => false,
         };
-        // Refused while a node is in hand, and for a time while a plan counts on it: asked again.
+        // Retry, because removal is rejected while a node is being updated, and temporarily while a
+        // plan depends on the member.
         let mut over = None;
         while outdated || !self.is_over() {
             let actor = client(Command::CloseMembership(CloseMembership { done: true })).actor;
@@ -74,7 +80,8 @@ impl Trouble {
         }
     }
 
-    /// Also when the answer was lost: asked again, the cluster knows no such node.
+    /// Returns whether the node has been removed. This covers a lost response, after which a retry
+    /// fails because the node is unknown.
     fn has_left(&self, gone: &NodeName) -> bool {
         let states = self.world.states();
         let newest = states.iter().max_by_key(|(_, state)| state.head.applied);
@@ -85,8 +92,9 @@ impl Trouble {
         })
     }
 
-    /// Nobody leaves while a node is in hand, or stays down with what a plan brought: that is taken back first, as `status`
-    /// advises, and without the one that goes.
+    /// Rolls back the plans that block the removal, skipping the node to be removed, as `status`
+    /// advises. No member can be removed while a node is being updated or is down because of a
+    /// plan's release.
     async fn take_back(&self, gone: &NodeName) {
         let states = self.world.states();
         let newest = states.iter().max_by_key(|(_, state)| state.head.applied);
@@ -99,7 +107,7 @@ impl Trouble {
             traces: 0,
             number: u64::MAX,
         };
-        // Refused or unheard, it is asked again.
+        // Ignore failures, because the caller retries.
         if let Some(plan) = state.live_plan().map(|plan| plan.id) {
             let node = gone.clone();
             let skip = Command::SkipNode(SkipNode { plan, node });
@@ -108,7 +116,8 @@ impl Trouble {
             let command = Command::ResumePlan(ResumePlan { plan, direction });
             operator.say(plan, "resume", command).await;
         }
-        // The one before may have brought what a node does not run with either. Only one of them can begin.
+        // An earlier plan may also have installed a bad release, so try each. Only one rollback can
+        // start.
         let changed =
             |plan: &&Plan| plan.status.is_live() || plan.nodes.values().any(|node| node.permitted);
         for plan in state.plans.values().rev().filter(changed) {
@@ -135,7 +144,8 @@ impl Trouble {
         Some((backup, Instant::now()))
     }
 
-    /// True: others remember more of it than its store holds.
+    /// Restores the member from `backup`. Returns true if it is now outdated, which means that the
+    /// other members have seen it acknowledge more than its store holds.
     async fn put_back(&mut self, name: &NodeName, backup: Backup) -> bool {
         let fleet = self.world.fleet.clone();
         let put_back = self.while_dead(name, |dir| {
@@ -163,7 +173,8 @@ impl Trouble {
         is_outdated
     }
 
-    /// What is done to its directory between two lives; none if somebody else troubles it.
+    /// Kills the daemon, runs `act` on its directory and restarts it. Returns `None` if another
+    /// fault is already affecting the member.
     async fn while_dead<T>(&self, name: &NodeName, act: impl FnOnce(&Path) -> T) -> Option<T> {
         let place = {
             let mut seats = self.world.seats.lock().unwrap();

@@ -1,4 +1,5 @@
-//! What the rounds stand on here: the host's own sockets, disk and clocks. Another net brings others.
+//! The environment of the chaos suite: real sockets, disks and clocks. The replay suite replaces
+//! this module with a simulated one.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -13,7 +14,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::support::LATE;
 
-/// Every kind of fault, and how often a long run must have met it, for each hundred rounds.
+/// Every kind of fault, with the minimum number of occurrences per 100 rounds of a long run.
 pub const FAULTS: &[(&str, u64)] = &[
     ("kill", 50),
     ("freeze", 50),
@@ -33,9 +34,10 @@ pub const FAULTS: &[(&str, u64)] = &[
     ("database_dies", 10),
 ];
 
-/// What standing still is called.
+/// The name under which `Life::freeze` is counted.
 pub const STILL: &str = "freeze";
 
+/// The delay between attempts to bind a port that a killed daemon still holds.
 const FREE_AGAIN: Duration = Duration::from_millis(20);
 
 pub fn clock(_: MemberId) -> SystemClock {
@@ -46,7 +48,8 @@ pub fn empty_dir() -> TempDir {
     TempDir::new().unwrap()
 }
 
-/// An address of its own: no outgoing connection ever takes its port while it is down.
+/// Picks a port on a separate loopback address, so that no outgoing connection takes it while the
+/// member is down.
 pub async fn free_address(number: u64) -> SocketAddr {
     let free = TcpListener::bind(format!("127.0.1.{}:0", number % 250 + 1)).await;
     free.unwrap().local_addr().unwrap()
@@ -63,14 +66,16 @@ pub async fn listen(address: SocketAddr) -> TcpListener {
     }
 }
 
-/// Wires cannot be cut here, so that this is false: a cut is a judgement on each message.
+/// Returns false, because real links cannot be partitioned here. `FaultyNetwork` then filters each
+/// message instead.
 pub fn cut(_: &BTreeSet<(u64, u64)>) -> bool {
     false
 }
 
 pub fn heal() {}
 
-/// A member's store is all in its directory here.
+/// A copy of the store outside the member's directory. It is empty, because the directory holds the
+/// whole store here.
 pub struct Copied;
 
 pub fn copy(_: &Path) -> Copied {

@@ -1,5 +1,5 @@
-//! One round: a cluster is formed, plans meet trouble, trouble ends, everything comes to rest, and the record
-//! is judged.
+//! Runs one chaos round: forms a cluster, runs plans while injecting faults, stops the faults,
+//! waits for the cluster to settle, and checks the recorded history.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,20 +23,21 @@ use super::trouble::{Trouble, supervise};
 use super::world::World;
 use crate::support::client;
 
-/// The longest deadlines of a round's plans are a minute, and one may follow another.
+/// How long the cluster may take to settle. The longest plan deadlines are a minute, and several
+/// can run in sequence.
 pub const RESTS_WITHIN: Duration = Duration::from_secs(240);
-/// What takes longer is told on the way.
+/// The interval at which a round that has not settled prints the reason.
 const SLOW: Duration = Duration::from_secs(20);
 const BEAT: Duration = Duration::from_millis(20);
 const LOOK: Duration = Duration::from_millis(100);
 
 pub struct Ended {
-    /// Everything that is wrong with this seed.
+    /// Every violation that the round found.
     pub wrong: Vec<String>,
-    /// What came when, in a line.
+    /// A one-line summary with the time of each phase.
     pub told: String,
-    /// The same for the same seed where time is the seed's too.
-    #[allow(dead_code)] // Read only there.
+    /// A digest of the run. It depends only on the seed if time is simulated.
+    #[allow(dead_code)] // Only the replay suite reads it.
     pub trace: Digest,
 }
 
@@ -51,7 +52,7 @@ pub async fn run(seed: u64, setting: Setting, met: Arc<Met>) -> Ended {
     beats.spawn(supervise(world.clone()));
     let mut busy = clients(&world, &mut random, &stopped);
     if !world.setting.calm {
-        // Some rounds give plans room to move, others hardly any.
+        // Vary the fault rate, so that plans make progress in some rounds and hardly any in others.
         let pace = match random.percent(60) {
             true => (500, 3_000),
             false => (100, 900),
@@ -119,7 +120,7 @@ fn clients(
     busy
 }
 
-/// The databases live on by themselves.
+/// Advances the model databases periodically, independently of the daemons.
 async fn beat(world: Arc<World>) {
     loop {
         world.fleet.with(|_| ());
@@ -127,7 +128,7 @@ async fn beat(world: Arc<World>) {
     }
 }
 
-/// An operator who finds the plan paused once it is quiet has it go on.
+/// Resumes the active plan if it is paused, as an operator would after the faults have stopped.
 async fn go_on(world: &Arc<World>) {
     let Some(state) = read(world).await else {
         return;
@@ -181,7 +182,8 @@ async fn rest(world: &Arc<World>) -> Result<(), String> {
     }
 }
 
-/// What does not rest, if anything. Members that were removed are put to sleep on the way.
+/// Returns the reason why the cluster has not settled, if any. Also kills the daemons of removed
+/// members.
 async fn unrest(world: &Arc<World>) -> Option<String> {
     let Some(state) = read(world).await else {
         return Some(format!("a member does not answer\n{}", world.told()));
@@ -202,7 +204,8 @@ async fn unrest(world: &Arc<World>) -> Option<String> {
         let nodes: Vec<_> = state.nodes.values().collect();
         return Some(format!("{left_out}: {nodes:?}"));
     }
-    // Nobody is let in while a node is in hand, and a plan that is left paused may keep one so.
+    // No member is added while a node holds a slot, which a paused plan can do indefinitely. Ignore
+    // members that are still waiting to be added.
     let in_hand = state.nodes.values().any(|node| node.slot.is_some());
     let mut states = world.states();
     states.retain(|(_, state)| !in_hand || state.head.applied > 0);
@@ -228,6 +231,7 @@ async fn read(world: &Arc<World>) -> Option<Arc<State>> {
     Some(state)
 }
 
+/// Kills the daemon of one member that has been removed from the cluster, if there is one.
 async fn bury(world: &Arc<World>, state: &State) {
     let gone = {
         let mut seats = world.seats.lock().unwrap();
@@ -257,6 +261,8 @@ async fn waits(world: &Arc<World>) -> String {
     }
 }
 
+/// Collects the violations found during the round, and checks the final states and the client
+/// history.
 async fn judge(world: &Arc<World>) -> Vec<String> {
     let mut wrong = world.fleet.with(|hosts| std::mem::take(&mut hosts.wrong));
     wrong.extend(world.watch.take_wrong());
@@ -273,7 +279,7 @@ async fn judge(world: &Arc<World>) -> Vec<String> {
     }
     match states.first() {
         Some((_, state)) => wrong.extend(world.history.judge(state)),
-        None => wrong.push("nobody is left".to_owned()),
+        None => wrong.push("no member is running".to_owned()),
     }
     wrong
 }

@@ -1,5 +1,5 @@
-//! What a seed decides before its round begins: how many members, which strategy; and the releases, good
-//! and bad, that its operators ask for. Deadlines are short, so that a plan takes seconds.
+//! Derives a round's configuration from its seed: the cluster size, the update strategy, and the
+//! good and bad releases that clients roll out. Deadlines are short, so that a plan takes seconds.
 
 use std::collections::BTreeMap;
 
@@ -20,11 +20,11 @@ pub struct Setting {
     pub members: usize,
     pub strategy: Strategy,
     pub grace_ms: u64,
-    /// No troubles: shows that a round without faults is a plain roll.
+    /// Disables faults, to show that a round without them is an ordinary rolling update.
     pub calm: bool,
     pub troubles_ms: u64,
     pub clients: u64,
-    /// Between two requests of a client, in milliseconds, at least and at most.
+    /// The minimum and maximum delay between two requests of a client, in milliseconds.
     pub pause_ms: (u64, u64),
 }
 
@@ -102,7 +102,8 @@ fn strategy(random: &mut Random, members: usize) -> Strategy {
     }
 }
 
-/// The binary of that version, as its databases will behave: on all hosts, or on one of them.
+/// Registers a new release with the model hosts. A `bad` release misbehaves either on all hosts or
+/// on one.
 pub fn shelve(hosts: &mut Hosts, random: &mut Random, number: u64, bad: bool) -> Release {
     let version = format!("1.{number}.0");
     let evil = *random

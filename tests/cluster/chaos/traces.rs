@@ -1,5 +1,5 @@
-//! Writes that leave a trace under a name of their own, sent under a key: again while their outcome is
-//! unknown, and now and then once more.
+//! Client writes that test durability and idempotency. Each creates a token with a unique name,
+//! which is also its idempotency key.
 
 use aegis_updates::base::digest::Digest;
 use aegis_updates::control::peers::wire::Written as Answer;
@@ -11,12 +11,12 @@ use super::checks::oracle::Written;
 use super::clients::Client;
 use crate::support::{client, token};
 
-/// How often a write of unknown outcome is sent.
+/// The maximum number of attempts for a write whose outcome is unknown.
 const TRIES: usize = 3;
 
 impl Client {
-    /// A write that is sent again under its key while its outcome is unknown, and now and then once more
-    /// when it is known: that changes nothing.
+    /// Writes a token, retrying with the same key while the outcome is unknown. Sometimes repeats
+    /// an acknowledged write, which must return the same reply.
     pub async fn leave_trace(&mut self) {
         self.traces += 1;
         let name = format!("trace-{}-{}", self.number, self.traces);
@@ -48,7 +48,8 @@ impl Client {
         }
     }
 
-    /// Unknown only if every try was, and `Never` only if the first one was.
+    /// Sends a write, and retries while its outcome is unknown. Only the first attempt can yield
+    /// `NotWritten`, because a later one says nothing about the attempts before it.
     async fn write_once(&self, key: &str, command: Command) -> Result<Answer, WriteError> {
         let mut answer = self.write(Some(key), command.clone()).await;
         for _ in 1..TRIES {

@@ -1,5 +1,5 @@
-//! Trouble: what befalls members, network and databases while plans run. Each fault is ended by whoever made
-//! it, at the latest when the round's troubles are over.
+//! Injects random faults into the members, the network and the databases while plans run. The
+//! injector that starts a fault also ends it, at the latest when the round's fault phase is over.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,16 +20,17 @@ use super::weather::Rough;
 use super::world::World;
 use crate::support::client;
 
-/// How long a supervisor takes to notice.
+/// How long the supervisor takes to notice that a daemon has exited.
 const SUPERVISED: Duration = Duration::from_millis(100);
 
 pub struct Trouble {
     pub world: Arc<World>,
     pub random: Random,
     pub stop: watch::Receiver<bool>,
-    /// Members come and go by this one alone, once each.
+    /// Whether this injector may still add and remove a member. Only one injector does so, once per
+    /// round.
     pub moves_members: bool,
-    /// The pause between two faults, in milliseconds, at least and at most.
+    /// The minimum and maximum delay between two faults, in milliseconds.
     pub pace: (u64, u64),
 }
 
@@ -61,6 +62,7 @@ impl Trouble {
         *self.stop.borrow()
     }
 
+    /// Sleeps for a random number of milliseconds in the range, or until the fault phase ends.
     pub async fn lasts(&mut self, least: u64, most: u64) {
         let ms = self.random.between(least, most);
         tokio::select! {
@@ -69,7 +71,7 @@ impl Trouble {
         }
     }
 
-    /// A member that nobody else troubles now.
+    /// Picks and reserves a member that no other fault is affecting.
     fn victim(&mut self) -> Option<NodeName> {
         let mut seats = self.world.seats.lock().unwrap();
         let free = seats.iter().filter(|(_, seat)| !seat.in_trouble);
@@ -106,7 +108,7 @@ impl Trouble {
         let Some(name) = self.victim() else { return };
         self.with_life(&name, Life::freeze);
         self.world.met.count(platform::STILL);
-        // Now and then longer than a permit's lease.
+        // Sometimes freeze for longer than a permit's lease.
         let (least, most) = match self.random.percent(25) {
             true => (4_200, 7_000),
             false => (200, 2_500),
@@ -213,7 +215,7 @@ impl Trouble {
     }
 }
 
-/// Starts what has fallen again, as a supervisor does.
+/// Restarts daemons that exited because their disk stalled, as a service manager would.
 pub async fn supervise(world: Arc<World>) {
     loop {
         sleep(SUPERVISED).await;
@@ -224,7 +226,7 @@ pub async fn supervise(world: Arc<World>) {
     }
 }
 
-/// Kills a daemon that lives, and permits its next life when `dead` is over.
+/// Kills a running daemon, awaits `dead`, and starts the daemon again.
 pub async fn restart(world: &Arc<World>, name: &NodeName, dead: impl Future<Output = ()>) {
     let taken = {
         let mut seats = world.seats.lock().unwrap();

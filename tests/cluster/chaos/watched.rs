@@ -1,5 +1,5 @@
-//! The product's machine, watched: what every member computes at every index is compared (I14), and each
-//! entry is judged once, when the first member applies it.
+//! Wraps the real state machine to check invariants as entries are applied. The members' state
+//! digests are compared (I14), and each entry is checked once, when the first member applies it.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -25,9 +25,10 @@ use super::fleet::Fleet;
 use super::history::History;
 use super::met::Met;
 
-/// A digest is over the whole state; every so many entries it is made.
+/// A digest covers the whole state, so it is computed only once per this many entries.
 const DIGEST_EVERY: u64 = 4;
 
+/// One member's state machine, which reports every applied entry to the `LogChecker`.
 pub struct Watched {
     pub inner: Machine,
     pub published: Arc<Published>,
@@ -36,12 +37,12 @@ pub struct Watched {
     pub restored: bool,
 }
 
-/// What the members of one round applied.
+/// Checks the entries that the members of one round apply, and collects violations.
 pub struct Watch {
     known: Mutex<Known>,
     fleet: Arc<Fleet>,
     met: Arc<Met>,
-    /// Who applied what, when.
+    /// The member, log index and time of every applied entry.
     trace: Mutex<Vec<(MemberId, u64, u64)>>,
 }
 
@@ -51,7 +52,7 @@ struct Known {
     newest: u64,
     silences: Silences,
     generations: BTreeMap<NodeName, Generation>,
-    /// As the journal tells it.
+    /// The state that the trace rules derive from the journal.
     standing: Standing,
     wrong: Vec<String>,
 }
@@ -110,7 +111,8 @@ impl Watch {
         std::mem::take(&mut self.known.lock().unwrap().wrong)
     }
 
-    /// Of all that happened: who applied what at which time, what came of it, and what clients were told when.
+    /// Returns a digest of the whole run: when each member applied each entry, the resulting
+    /// states, and the client history.
     pub fn trace(&self, history: &History) -> Digest {
         let applied = self.trace.lock().unwrap();
         let known = self.known.lock().unwrap();
@@ -175,16 +177,17 @@ impl Watch {
             Fact::ExternalChange { detail, .. } => {
                 known
                     .wrong
-                    .push(format!("nobody else has hands here: {detail}"));
+                    .push(format!("unexpected external change: {detail}"));
             }
             _ => {}
         }
     }
 
-    /// Also read by clients: a state that is shown must be one that the log had.
+    /// Checks `state` against the first digest seen at its log index. Clients also call this,
+    /// because a read must return a state that the log produced.
     pub fn compare(&self, member: MemberId, state: &State) {
         let index = state.head.applied;
-        // A new store has the number of the first entry, and has not applied it.
+        // A new store reports index 0 without having applied that entry.
         if index == 0 {
             return;
         }

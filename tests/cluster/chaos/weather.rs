@@ -1,4 +1,5 @@
-//! The network between members: what is cut, and how rough the rest is. Judges each message by itself.
+//! The faulty network between members. It decides for each message whether to block, drop, delay,
+//! duplicate or reorder it.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -10,7 +11,7 @@ use super::met::Met;
 use super::platform;
 use super::random::Random;
 
-/// In percent of all messages.
+/// The rate of each fault, as a percentage of all messages.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Rough {
     pub dropped: u64,
@@ -26,9 +27,9 @@ pub struct Weather {
 
 struct Sky {
     random: Random,
-    /// From, to: nothing passes this way.
+    /// The blocked directions, as `(from, to)` member IDs.
     cuts: BTreeSet<(u64, u64)>,
-    /// A cut link refuses at once instead of swallowing.
+    /// Whether a blocked link refuses messages immediately instead of dropping them.
     refuses: bool,
     rough: Rough,
 }
@@ -86,7 +87,7 @@ impl Faults for Weather {
         let (what, verdict) = match drawn {
             _ if drawn < dropped => ("drop", Verdict::Drop),
             _ if drawn < dropped + delayed => ("delay", Verdict::Delay(by)),
-            // TCP repeats nothing by itself, and only Raft's own messages may be repeated at will.
+            // TCP never duplicates data, and only Raft's own messages are safe to repeat.
             _ if drawn < dropped + delayed + doubled && is_rafts(kind) => {
                 ("duplicate", Verdict::Twice(by))
             }

@@ -1,5 +1,5 @@
-//! The world of one round: members on their seats, the network between them, the databases beneath, and who
-//! watches. Forming, trouble and operators are elsewhere.
+//! The shared state of one chaos round: the members, the network, the model databases and the
+//! checkers. Other modules form the cluster, inject faults and run the clients.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -27,7 +27,7 @@ use super::watched::Watch;
 use super::weather::Weather;
 use crate::support::{CLUSTER, eventually, wall_now};
 
-/// Longer than any answer takes of a member that is not frozen.
+/// Longer than any response takes from a member that is not frozen.
 pub const PATIENCE: Duration = Duration::from_secs(4);
 
 pub struct World {
@@ -38,22 +38,23 @@ pub struct World {
     pub met: Arc<Met>,
     pub history: History,
     pub seats: Mutex<BTreeMap<NodeName, Seat>>,
-    /// Daemons that ended because their disk stood still; whatever supervises them starts them again.
+    /// Daemons that exited because their disk stalled. `supervise` restarts them.
     pub fallen: Mutex<Vec<NodeName>>,
     random: Mutex<Random>,
     pub authority: Authority,
     numbers: AtomicU64,
 }
 
-/// Where a member sits; `life` is none while its daemon is dead.
+/// A member's host and its daemon, which is `None` while it is dead.
 pub struct Seat {
     pub place: Arc<Place>,
     pub life: Option<Life>,
-    /// Somebody kills or freezes it now.
+    /// Whether a fault injector is currently killing or freezing the member.
     pub in_trouble: bool,
 }
 
 impl World {
+    /// Forms the cluster and waits until every member is a voter.
     pub async fn form(seed: u64, setting: Setting, met: Arc<Met>) -> Arc<Self> {
         let mut random = Random::new(seed);
         let old = Digest::of(b"1.0.0");
@@ -105,12 +106,12 @@ impl World {
         self.random.lock().unwrap().split()
     }
 
-    /// A number that is given once in a round.
+    /// Returns a number that is unique within the round.
     pub fn number(&self) -> u64 {
         self.numbers.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Some member, if any can be, one that lives.
+    /// Picks a random member, preferring those whose daemon is running.
     pub fn any(&self) -> NodeName {
         let seats = self.seats.lock().unwrap();
         let living = seats.iter().filter(|(_, seat)| seat.life.is_some());
@@ -120,11 +121,14 @@ impl World {
         }
         drop(seats);
         let mut random = self.random.lock().unwrap();
-        random.pick(&names).cloned().expect("somebody sits here")
+        random
+            .pick(&names)
+            .cloned()
+            .expect("the cluster has a member")
     }
 
-    /// Asks a member as a client does: there, and for as long as one waits for an answer. `None`: it is dead,
-    /// died meanwhile, or does not answer; what was asked may still come to pass.
+    /// Runs a request on a member's runtime, with a client's timeout. Returns `None` if the member
+    /// is dead, dies or does not respond. The request may still take effect in that case.
     pub async fn on<T: Send + 'static, F>(
         &self,
         name: &NodeName,
@@ -153,7 +157,7 @@ impl World {
         timeout(within, asked).await.ok()?.ok()
     }
 
-    /// The applied state of every member that lives.
+    /// Returns the applied state of every running member.
     pub fn states(&self) -> Vec<(MemberId, Arc<State>)> {
         let seats = self.seats.lock().unwrap();
         let lives = seats.values().filter_map(|seat| {
@@ -163,7 +167,7 @@ impl World {
         lives.collect()
     }
 
-    /// What each member says of the group, for people.
+    /// Formats each member's view of the Raft group for a failure message.
     pub fn told(&self) -> String {
         let seats = self.seats.lock().unwrap();
         let told = seats.values().filter_map(|seat| {
@@ -173,6 +177,7 @@ impl World {
         told.collect::<Vec<_>>().join("\n")
     }
 
+    /// Returns the probe with which the leader checks the database of an unreachable host.
     pub fn probe(&self) -> Probe {
         let fleet = self.fleet.clone();
         Arc::new(move |address| {

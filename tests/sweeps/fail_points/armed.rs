@@ -1,4 +1,5 @@
-//! Telling a daemon where to die, and seeing that it did.
+//! Arms a fail point (a labelled place at which the daemon kills itself), waits for the crash, and
+//! checks the host and the cluster afterwards.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -16,12 +17,14 @@ use crate::stage::PATIENCE;
 use crate::support::release::{digest_of, reference_node};
 use crate::support::wait::wait_for;
 
-/// Below each host's directory, which is the working directory of its daemon and of its CLI.
+/// The control file. It is relative to the host's directory, which is the working directory of its
+/// daemon and CLI.
 const FILE: &str = "fail-point";
-/// How the words begin of a daemon that lived on.
+/// The prefix of the error for a daemon that did not reach its fail point.
 pub const NOT_MET: &str = "it never came past";
 
-/// With images so often that a roll meets several.
+/// Returns testbed settings that enable fail points, and that build Raft snapshots several times
+/// per roll.
 pub fn tools() -> Tools {
     let variable = |name: &str, value: &str| (name.to_owned(), value.to_owned());
     Tools {
@@ -41,10 +44,10 @@ pub async fn cluster() -> Cluster {
     formed.unwrap_or_else(|error| panic!("the cluster was not formed: {error}"))
 }
 
-/// From now on this host's next process that comes past the label for the n-th time dies there.
+/// Makes the host's next process that reaches `label` for the `nth` time kill itself there.
 pub fn arm(directory: &Path, label: &str, nth: u32) {
     let _ = fs::remove_file(reached(directory));
-    // Renamed into place: a daemon must not read half a line.
+    // Write the file atomically, so that a daemon never reads a partial line.
     let aside = directory.join("fail-point.aside");
     fs::write(&aside, format!("{label} {nth}")).unwrap();
     fs::rename(aside, directory.join(FILE)).unwrap();
@@ -54,7 +57,7 @@ pub fn disarm(directory: &Path) {
     let _ = fs::remove_file(directory.join(FILE));
 }
 
-/// Somebody died at the label.
+/// Returns whether a process died at `label`.
 pub fn was_met(directory: &Path, label: &str) -> bool {
     let text = fs::read_to_string(reached(directory)).unwrap_or_default();
     text.split_whitespace().next() == Some(label)
@@ -64,7 +67,8 @@ fn reached(directory: &Path) -> PathBuf {
     directory.join(FILE).with_extension("reached")
 }
 
-/// Waits for the daemon's death at the label; an error when it lives on.
+/// Waits for the daemon to die at `label`. Returns an error if it keeps running or exits for
+/// another reason.
 pub async fn died(host: &mut Host, label: &str, patience: Duration) -> Result<(), String> {
     let end = tokio::time::Instant::now() + patience;
     let mut ended = None;
@@ -79,7 +83,8 @@ pub async fn died(host: &mut Host, label: &str, patience: Duration) -> Result<()
     Err(format!("at {label}: {why}"))
 }
 
-/// What is installed there: one of these, with the mode that the first release was installed with.
+/// Checks that the installed file has one of the `allowed` digests and its original mode (I9).
+/// Returns the digest.
 pub fn installed(host: &Host, allowed: &[&str]) -> Result<String, String> {
     let path = host.install_path();
     let digest = digest_of(&path);
@@ -94,8 +99,8 @@ pub fn installed(host: &Host, allowed: &[&str]) -> Result<String, String> {
     }
 }
 
-/// I14: waits until every member says that it applied the same, and made the same of it. A member tells both
-/// one after the other, so that a difference counts only when it stays.
+/// Waits until all members report the same applied index and the same state (I14). A member does
+/// not read the two atomically, so only a lasting difference is a failure.
 pub async fn members_agree(cluster: &Cluster) {
     let mut told = Vec::new();
     wait_for(PATIENCE, "the members agree", async || {
@@ -116,7 +121,7 @@ pub async fn members_agree(cluster: &Cluster) {
     .await;
 }
 
-/// The chain hash in the journal's head stands for every fact before.
+/// Extracts the fields to compare. The chain hash in the journal's head covers all earlier facts.
 fn state_of(body: &Value) -> Option<Vec<Value>> {
     let parts = [
         "/asked/applied",

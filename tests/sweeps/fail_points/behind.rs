@@ -1,4 +1,5 @@
-//! Labels of a member that gets an image: it was away for longer than the log reaches back.
+//! Crashes a member at each fail point of receiving and installing a Raft snapshot. The member
+//! needs one because the leader purged its log while the member was down.
 
 use std::time::Duration;
 
@@ -11,9 +12,11 @@ use crate::stage::PATIENCE;
 use crate::support::wait::wait_for;
 use crate::tally::Tally;
 
-/// Several images' worth: one that is being made when the member comes back leaves it the log.
+/// Enough entries for several snapshots. If the only one is still being built when the member
+/// returns, the member catches up from the log.
 const ENTRIES: usize = 100;
-/// A leader keeps the part of its log that it is just trying to send, and then the member gets that and no image.
+/// The leader keeps log entries that it is trying to send. The member then gets those instead of a
+/// snapshot, so the test retries.
 const TRIES: usize = 3;
 const IMAGE_WITHIN: Duration = Duration::from_secs(20);
 
@@ -25,7 +28,7 @@ async fn a_member_dies_at_each_label_of_an_image_that_it_gets() {
         return tally.end();
     }
     let mut cluster = armed::cluster().await;
-    let leader = wait_for(PATIENCE, "somebody leads", async || {
+    let leader = wait_for(PATIENCE, "a leader is elected", async || {
         cluster.leader().await.ok()
     })
     .await;
@@ -48,7 +51,8 @@ async fn a_member_dies_at_each_label_of_an_image_that_it_gets() {
     tally.end();
 }
 
-/// Starts the member far behind the others; it is to die at the label. It is down when this returns.
+/// Starts the member far behind the others and waits for it to die at `label`. The member is always
+/// down on return.
 async fn gets_an_image(cluster: &mut Cluster, away: &str, label: &str) -> Result<(), String> {
     is_missed(cluster, away).await;
     lengthen(cluster).await;
@@ -64,18 +68,23 @@ async fn gets_an_image(cluster: &mut Cluster, away: &str, label: &str) -> Result
     died
 }
 
-/// What a leader is about to send it keeps in its log, so it must have given that up first.
+/// Waits until the leader reports the member as unreachable. Until then, it keeps the entries that
+/// it is about to send.
 async fn is_missed(cluster: &Cluster, away: &str) {
-    wait_for(PATIENCE, "the leader misses it", async || {
-        let nodes = cluster.api.get("/nodes", PATIENCE).await.ok()?;
-        let mut nodes = nodes["nodes"].as_array()?.iter();
-        let node = nodes.find(|node| node["node"] == away)?;
-        (node["reachable"] == false).then_some(())
-    })
+    wait_for(
+        PATIENCE,
+        "the leader sees the member as unreachable",
+        async || {
+            let nodes = cluster.api.get("/nodes", PATIENCE).await.ok()?;
+            let mut nodes = nodes["nodes"].as_array()?.iter();
+            let node = nodes.find(|node| node["node"] == away)?;
+            (node["reachable"] == false).then_some(())
+        },
+    )
     .await;
 }
 
-/// Entries that the member which is away will not find in the log.
+/// Appends enough entries that the leader purges those which the stopped member needs.
 async fn lengthen(cluster: &Cluster) {
     let began_ms = cluster.tools.clock.now_ms();
     for number in 0..ENTRIES {

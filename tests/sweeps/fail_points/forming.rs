@@ -1,5 +1,5 @@
-//! Labels of a host that forms a cluster, joins one, or serves for the first time: after the crash the
-//! same command again comes to its end, or says that it came to it before.
+//! Crashes a host at each fail point of `cluster init`, `cluster join` and the first `serve`.
+//! Repeating the command must either succeed or report that it has already succeeded.
 
 use std::os::unix::process::ExitStatusExt;
 use std::process::Output;
@@ -96,7 +96,7 @@ async fn join(label: &str) -> Result<String, String> {
     let nodes = nodes.map_err(|error| error.to_string())?;
     let count = nodes["nodes"].as_array().map_or(0, Vec::len);
     match count {
-        // A joiner that asked twice is one node.
+        // A host that sent its join request twice must still be one node.
         2 => Ok("joined".to_owned()),
         _ => Err(format!("{count} nodes: {nodes}")),
     }
@@ -110,7 +110,7 @@ fn token(output: &Output) -> Result<String, String> {
         .ok_or_else(|| format!("`cluster init` gave no token: {output:?}"))
 }
 
-/// One host by itself; everything on it ends with it.
+/// A single host. All of its processes are killed on drop.
 struct Site {
     tools: Tools,
     host: Host,
@@ -153,7 +153,7 @@ impl Site {
         self.host.start(self.tools.command()).unwrap();
     }
 
-    /// Waits until it leads a formed cluster.
+    /// Waits until the host leads a formed cluster, and returns an API client for it.
     async fn forms(&self, token: String) -> Api {
         let members = vec![self.host.ports.api.address()];
         let api = Api { members, token };

@@ -1,17 +1,18 @@
-//! Every fail point in the source, and the scene in which it is met.
+//! Lists every fail point in the source, with the scenario in which a process reaches it.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// What must go on for a daemon to come past a label.
+/// What must happen for a process to reach a fail point.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scene {
-    /// A roll of the host's own node; the number is the passage at which it dies.
+    /// An update of the host's own node. The daemon dies when it reaches the fail point for the nth
+    /// time.
     Roll(u32),
-    /// Leadership is handed over, because a roll has come to the leader's node.
+    /// A leadership handoff, because a roll has reached the leader's node.
     Handoff,
-    /// A daemon that was formed or joined starts again.
+    /// A restart of an existing member's daemon.
     Restart,
     /// `cluster init`.
     Init(u32),
@@ -19,9 +20,9 @@ pub enum Scene {
     FirstServe,
     /// `cluster join`.
     Join,
-    /// A member that was away for longer than the log reaches back.
+    /// A member needs a Raft snapshot, because the entries that it lacks were purged.
     Behind,
-    /// A leader comes back with entries that nobody else has.
+    /// A former leader restarts with entries that no other member has.
     Truncated,
 }
 
@@ -106,7 +107,7 @@ pub const LABELS: [(&str, Scene); 76] = [
     ("start.after", Roll(1)),
 ];
 
-/// What an ordinary run takes of each scene; the rest is for `LABELS=all`.
+/// The fail points that a normal run covers. `LABELS=all` adds the rest.
 const ALWAYS: [&str; 11] = [
     "log.append.written",
     "image.adopt.synced",
@@ -121,7 +122,7 @@ const ALWAYS: [&str; 11] = [
     "joining.after",
 ];
 
-/// The labels of these scenes that this run is to take.
+/// Returns the fail points that `LABELS` selects and whose scenario matches the predicate.
 pub fn chosen(of: impl Fn(Scene) -> bool) -> Vec<(&'static str, Scene)> {
     let asked = std::env::var("LABELS").unwrap_or_default();
     let named: Vec<&str> = asked.split(',').map(str::trim).collect();

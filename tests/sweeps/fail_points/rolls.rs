@@ -1,5 +1,5 @@
-//! Labels that a daemon comes past while a node is rolled: it dies there, is started again, and the plan
-//! goes on to its end.
+//! Crashes a daemon at each fail point that it reaches during a node's update. After a restart of
+//! the daemon, the plan must complete.
 
 use std::time::Duration;
 
@@ -16,12 +16,13 @@ use crate::stage::{self, PATIENCE};
 use crate::support::release::digest_of;
 use crate::tally::Tally;
 
-/// From the crash to the plan's end.
+/// The time allowed from the crash to the end of the plan.
 const BOUND: Duration = Duration::from_secs(120);
 
-/// Cells that one cluster serves before the next is formed: logs and kept binaries grow.
+/// The number of cases to run on one cluster before forming a new one, because logs and saved
+/// binaries accumulate.
 const CELLS_MAX: usize = 25;
-/// A probe that has ended before it was noted is not noted, and its labels are not met.
+/// A probe process that exits before it is recorded skips its fail points, so the test retries.
 const TRIES_MAX: usize = 3;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -36,7 +37,7 @@ async fn a_daemon_dies_at_each_label_of_a_roll() {
 
 async fn sweep(cells: &[(&'static str, Scene)], tally: &mut Tally) {
     let mut present = None;
-    // Versions grow through all tries.
+    // Every attempt uses a higher version.
     let mut number = 0;
     for (label, scene) in cells {
         let mut outcome = Err(String::new());
@@ -51,7 +52,7 @@ async fn sweep(cells: &[(&'static str, Scene)], tally: &mut Tally) {
             match &outcome {
                 Ok(_) => present = Some(cluster),
                 Err(why) if why.starts_with(armed::NOT_MET) => continue,
-                // After a violation nothing that follows would mean anything.
+                // After a violation, further results from this cluster would be meaningless.
                 Err(_) => println!("its directory: {}", cluster.keep().display()),
             }
             break;
@@ -60,7 +61,7 @@ async fn sweep(cells: &[(&'static str, Scene)], tally: &mut Tally) {
     }
 }
 
-/// How the plan ended.
+/// Updates one node with a crash at `label`, and returns the plan's final status.
 async fn play(
     cluster: &mut Cluster,
     label: &str,
@@ -102,7 +103,7 @@ async fn play(
     let Fact::PlanStatus { to, detail, .. } = ended.fact else {
         return Err("another fact".to_owned());
     };
-    // No crash of one daemon is a reason to give a sound release up.
+    // The crash of one daemon must never make a plan abandon a good release.
     if to != "Completed" {
         return Err(format!("ended {to}: {detail:?}"));
     }
@@ -113,7 +114,7 @@ async fn play(
     Ok(to)
 }
 
-/// Every process that the rolled node's database had in this cell ran the old or the new binary.
+/// Checks that every database process of the updated node ran the old or the new binary (I5).
 fn judge(observer: &Observer, allowed: &[&str], rolled: &str) -> Result<(), String> {
     let record = observer.record();
     let unknown = record.processes.iter().find(|process| {
@@ -126,7 +127,8 @@ fn judge(observer: &Observer, allowed: &[&str], rolled: &str) -> Result<(), Stri
     }
 }
 
-/// The node that is rolled, and the one whose daemon dies. In every other cell it is the leader's.
+/// Returns the node to update and the node whose daemon crashes. Cases alternate between a follower
+/// and the leader.
 async fn who(cluster: &Cluster, scene: Scene, number: usize) -> (String, String) {
     let leader = one_node::leader(cluster).await;
     let names = cluster.names();

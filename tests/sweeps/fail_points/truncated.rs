@@ -1,4 +1,5 @@
-//! Labels of a leader that comes back with entries which nobody else has: it must forget them.
+//! Crashes a former leader at each fail point of log truncation. It restarts with uncommitted
+//! entries that no other member has, and must discard them.
 
 use std::time::Duration;
 
@@ -11,7 +12,8 @@ use crate::stage::PATIENCE;
 use crate::support::wait::wait_for;
 use crate::tally::Tally;
 
-/// The leader's last entry may have reached somebody after all; then there is nothing to forget.
+/// The test retries, because the leader's last entry may have reached another member, leaving
+/// nothing to truncate.
 const TRIES: usize = 5;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -37,7 +39,7 @@ async fn a_deposed_leader_dies_at_each_label_of_forgetting() {
 }
 
 async fn play(cluster: &mut Cluster, label: &str, number: usize) -> Result<(), String> {
-    let leader = wait_for(PATIENCE, "somebody leads", async || {
+    let leader = wait_for(PATIENCE, "a leader is elected", async || {
         cluster.leader().await.ok()
     })
     .await;
@@ -53,12 +55,12 @@ async fn play(cluster: &mut Cluster, label: &str, number: usize) -> Result<(), S
     let key = format!("lost-{label}-{number}");
     let api = cluster.api.clone();
     let lost = tokio::spawn(async move {
-        // Nothing is read for it, which would need the others.
+        // This request needs no linearizable read, which would fail without a quorum.
         let body = json!({ "role": "viewer" });
         api.at(&member, "POST", "/tokens", Some(&body), Some(&key))
             .await
     });
-    // Nobody else can acknowledge it; the answer is that it is unknown, or none.
+    // No other member can acknowledge the write, so it times out or reports an unknown outcome.
     let answer = tokio::time::timeout(Duration::from_secs(1), lost).await;
     if let Ok(Ok(Ok(answer))) = answer {
         assert!(

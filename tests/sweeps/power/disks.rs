@@ -1,5 +1,5 @@
-//! A disk for each host: ext4 on a loop file, whose power can be cut. What was not synced is then gone.
-//! Nothing but the test's own directories is ever mounted, cut or unmounted.
+//! Gives each host an ext4 file system on a loop device, on which a simulated power cut discards
+//! unsynced data. Only the test's own directories are mounted, cut or unmounted.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,18 +12,21 @@ use aegis_updates_testbed::cluster::end::{end_all_below, processes_below};
 use crate::support::wait::wait_until;
 
 const PATIENCE: Duration = Duration::from_secs(20);
-/// A roll leaves two binaries behind, and a run may have a hundred. The image is sparse.
+/// The size of the sparse image. Each roll leaves two binaries behind, and a run may have a hundred
+/// rolls.
 const BYTES: u64 = 8 << 30;
-/// `_IOR('X', 125, __u32)` with "do not flush the journal": as if the power went.
+/// Simulates a power cut with the ext4 shutdown ioctl, `_IOR('X', 125, __u32)`, without flushing
+/// the journal.
 const SHUTDOWN: &str = "import fcntl, os, struct, sys
 fcntl.ioctl(os.open(sys.argv[1], os.O_RDONLY), 0x8004587d, struct.pack('I', 2))";
 
-/// Mounted over the hosts' directories; unmounted when dropped, which must be before the cluster is.
+/// The disks mounted over the hosts' directories. Dropping this unmounts them, so drop it before
+/// the cluster.
 pub struct Disks {
     mounted: Vec<(PathBuf, PathBuf)>,
 }
 
-/// False, said loudly, where power cannot be cut.
+/// Returns whether power cuts can be simulated here, and prints `skipped:` if not.
 pub fn can_be_cut() -> bool {
     let root = rustix::process::geteuid().is_root();
     let tool = |name: &str| {
@@ -41,7 +44,7 @@ pub fn can_be_cut() -> bool {
 }
 
 impl Disks {
-    /// Moves every host of a cluster whose processes have ended onto a disk of its own.
+    /// Moves each host's directory onto its own disk. The cluster's processes must have exited.
     pub fn under(cluster: &Cluster) -> Self {
         let mut disks = Self {
             mounted: Vec::new(),
@@ -63,7 +66,7 @@ impl Disks {
         disks
     }
 
-    /// Cuts the power of these hosts at once, ends what ran on them, and gives the power back.
+    /// Cuts the power of these hosts together, kills their processes, and remounts their disks.
     pub async fn cut(&self, hosts: &[PathBuf]) {
         for directory in hosts {
             assert!(self.mounted.iter().any(|(_, at)| at == directory));
@@ -75,7 +78,7 @@ impl Disks {
                 processes_below(directory).is_empty()
             })
             .await;
-            wait_until(PATIENCE, "the disk is let go", async || {
+            wait_until(PATIENCE, "the disk is unmounted", async || {
                 let output = Command::new("umount").arg(directory).output();
                 output.unwrap().status.success()
             })
@@ -95,7 +98,8 @@ impl Drop for Disks {
     fn drop(&mut self) {
         for (_, directory) in &self.mounted {
             end_all_below(directory);
-            // The loop device goes with the mount. Lazily, so that a panic leaves nothing mounted.
+            // Unmounting also frees the loop device. It is lazy, so that a panic leaves nothing
+            // mounted.
             let _ = Command::new("umount").arg("-l").arg(directory).output();
         }
     }

@@ -1,6 +1,8 @@
-//! The power of one host, or of all at once, is cut in the middle of a roll. What the API acknowledged is
-//! there afterwards, no member has gone back, the installed file is wholly the old or the new one, and
-//! the plan goes on to its end. `CUTS=n` says how often; every fifth cut takes all hosts.
+//! Cuts the power of one host, or of all hosts, in the middle of a roll.
+//!
+//! Afterwards, every acknowledged write must exist (I12), no member's term may have regressed
+//! (I15), the installed file must be the complete old or new binary (I9), and the plan must end
+//! (I11). `CUTS=n` sets the number of cuts, and every fifth affects all hosts.
 
 pub mod disks;
 
@@ -24,9 +26,10 @@ use crate::support::release::digest_of;
 use crate::support::wait::wait_for;
 use crate::tally::Tally;
 
-/// From the cut to the plan's end: three nodes, and a database that waits for its peers.
+/// The time allowed from the cut to the end of the plan. It covers three nodes and a database that
+/// waits for its peers.
 const BOUND: Duration = Duration::from_secs(180);
-/// Within this a roll of three nodes is somewhere in its middle.
+/// The maximum delay before the cut. A roll of three nodes is still in progress within this time.
 const MOMENT_MAX_MS: u64 = 12_000;
 const ENDS: [&str; 5] = ["Completed", "Failed", "RolledBack", "Cancelled", "Paused"];
 
@@ -92,7 +95,7 @@ async fn play(
         true => names,
         false => vec![names[random.random_range(0..names.len())].clone()],
     };
-    // Acknowledged just before: it must be there after.
+    // This write is acknowledged just before the cut and must survive it.
     let key = format!("acknowledged-{cut}");
     let path = "/cluster/join-tokens";
     let token = cluster.api.post(path, &json!({}), &key, PATIENCE).await;
@@ -114,7 +117,7 @@ async fn play(
         }
     }
     for name in &struck {
-        // Its child has ended; what is left is the record of it.
+        // The process has exited, so this only clears the testbed's handle.
         let _ = cluster.host_mut(name).unwrap().kill().await;
         cluster.start_daemon(name).unwrap();
     }
@@ -140,7 +143,8 @@ fn installed(cluster: &Cluster) -> Vec<String> {
     hosts.map(|host| digest_of(&host.install_path())).collect()
 }
 
-/// I12: the plan, every fact that was read, and the answer that a key was given.
+/// Checks that the plan, every journal fact read before the cut, and the response stored for `key`
+/// still exist (I12).
 async fn survived(
     cluster: &Cluster,
     before: &[Record],
@@ -190,7 +194,7 @@ async fn terms(cluster: &Cluster) -> Vec<u64> {
     terms
 }
 
-/// I15, as far as it shows from outside: no member's term is lower than it said before.
+/// Checks the externally visible part of I15: no member's term is lower than before the cut.
 async fn not_back(cluster: &Cluster, before: &[u64]) -> Result<(), String> {
     let after = wait_for(PATIENCE, "every member answers", async || {
         let terms = terms(cluster).await;

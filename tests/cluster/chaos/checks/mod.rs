@@ -1,4 +1,5 @@
-//! What must always hold of clients' answers, one file each. What every net can judge is in the testbed's rules.
+//! Checks on what clients observe in a chaos round, one per file. The rules that all suites share
+//! are in the testbed's `rules` module.
 
 pub mod oracle;
 pub mod order;

@@ -1,5 +1,5 @@
-//! The client's oracle: what was acknowledged is there, what was certainly not written is not, and what is
-//! unknown may be either (I12).
+//! Checks write durability (I12). An acknowledged write must be present and a write reported as not
+//! written must be absent. A write with an unknown outcome may be either.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +10,7 @@ pub enum Written {
     Unknown,
 }
 
-/// `there`: the names that the cluster has in the end, read through one member.
+/// Checks each write against `present`, the token names in one member's final state.
 pub fn judge(written: &BTreeMap<String, Written>, there: &BTreeSet<String>) -> Result<(), String> {
     for (name, answer) in written {
         match (answer, there.contains(name)) {
@@ -18,7 +18,9 @@ pub fn judge(written: &BTreeMap<String, Written>, there: &BTreeSet<String>) -> R
                 return Err(format!("{name} was acknowledged and is lost"));
             }
             (Written::Never, true) => {
-                return Err(format!("{name} was called not written, and there it is"));
+                return Err(format!(
+                    "{name} was reported as not written, but is present"
+                ));
             }
             _ => {}
         }

@@ -1,14 +1,14 @@
-//! Real-time order, by the log's own numbers: what began after something else had ended stands behind it
-//! in the log, and a read shows a state that the log had at its place.
+//! Checks real-time order by log index. If a request starts after another has finished, its index
+//! must not be lower, and a write's index must be higher.
 
-/// One answered request: when, and the index its answer rests on.
+/// A completed request, with its start and end times and the log index that its response reflects.
 #[derive(Debug, Clone)]
 pub struct Placed {
     pub what: String,
     pub began_ns: u64,
     pub ended_ns: u64,
     pub index: u64,
-    /// A write has its index for itself.
+    /// Whether the request is a write. Two writes never share an index.
     pub writes: bool,
 }
 
@@ -28,7 +28,7 @@ pub fn judge(requests: &[Placed]) -> Result<(), String> {
         let Some(before) = newest else { continue };
         if one.index < before.index || (one.writes && one.index == before.index) {
             return Err(format!(
-                "{} rests on {}, and {} had ended before it began with {}",
+                "{} has index {}, but {} finished before it started, with index {}",
                 one.what, one.index, before.what, before.index
             ));
         }

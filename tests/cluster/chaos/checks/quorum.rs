@@ -1,14 +1,16 @@
-//! I22: an outage up to `quorum_loss_grace` rolls nothing back: when the log calls the voters' quorum lost,
-//! nothing was committed for about that long a little before.
+//! Checks that an outage within `quorum_loss_grace` causes no rollback (I22). When the log records
+//! a quorum loss, there must be a recent gap of about that length between two commits.
 
 use aegis_updates_testbed::rules::i22;
 
-/// The log counts from an entry's append to its commit; those before it may be committed in between.
+/// The log measures an outage from an entry's append to its commit, and earlier entries may commit
+/// within that time. This is the allowance for them.
 const SLACK_MS: u64 = 2_000;
-/// A loss is judged by the next entries, after an election or two.
+/// How long a gap is remembered. A quorum loss is recorded by later entries, after an election or
+/// two.
 pub const LATELY_MS: u64 = 30_000;
 
-/// Times without a commit: how long, and when they ended.
+/// Recent gaps between commits, each with its length and end time.
 #[derive(Debug, Default)]
 pub struct Silences {
     newest_ms: Option<u64>,

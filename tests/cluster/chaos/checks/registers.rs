@@ -1,12 +1,15 @@
-//! Plans seen through any member are linearizable (I13), judged from what clients saw alone: Wing and Gong's
-//! search, with Lowe's memo of visited configurations ("Testing for linearizability", 2017). Linearizability
-//! is local, so every plan is judged by itself. What plans do by themselves may happen at any time between.
+//! Checks that plan operations are linearizable across members (I13), using only what the clients
+//! observed.
+//!
+//! This is Wing and Gong's search with Lowe's cache of visited configurations ("Testing for
+//! linearizability", 2017). Linearizability is a local property, so each plan is checked
+//! separately. A plan's automatic transitions may happen at any time between two operations.
 
 use std::collections::BTreeSet;
 
 use aegis_updates::plans::plan::EDGES;
 
-/// A plan as a client can tell it: `None` before it was created.
+/// A plan's revision and status as a client sees them, or `None` before it is created.
 pub type Seen = Option<(u64, &'static str)>;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -14,13 +17,13 @@ pub enum Did {
     Read(Seen),
     /// The plan was created, in this status.
     Created(&'static str),
-    /// An operator's word that gives a new revision, or left the plan at this one. `None`: unknown, it may
-    /// never have been taken.
+    /// An operator's command that raised the plan to `revision` or left it there. `None` means that
+    /// the outcome is unknown, so the command may never have been applied.
     Steered {
         event: &'static str,
         revision: Option<u64>,
     },
-    /// Pending to InProgress, at the same revision.
+    /// The plan moved from `Pending` to `InProgress`, at the same revision.
     Executed {
         known: bool,
     },
@@ -29,7 +32,7 @@ pub enum Did {
 #[derive(Debug, Clone)]
 pub struct Op {
     pub began_ns: u64,
-    /// An unknown write may take effect at any later time.
+    /// `u64::MAX` for a write with an unknown outcome, which may take effect at any later time.
     pub ended_ns: u64,
     pub did: Did,
 }
@@ -43,7 +46,7 @@ impl Op {
     }
 }
 
-/// What the plan may be: its revision, and every status that it may have by now.
+/// The model of a plan: its revision, and every status that it may have reached.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Model {
     revision: u64,
@@ -55,13 +58,15 @@ type Place = Option<Model>;
 /// Events that only operators cause.
 const OPERATORS: [&str; 2] = ["execute", "resume"];
 
-/// A search that visits more than this is given up; a real violation is found long before.
+/// The search gives up and passes after this many configurations. A real violation is found much
+/// earlier.
 const VISITED_MAX: usize = 300_000;
 const TOLD_MAX: usize = 30;
 
+/// Searches for a sequential order of one plan's operations that explains every response.
 pub fn judge(ops: &[Op]) -> Result<(), String> {
     let mut ops = ops.to_vec();
-    // The search takes what ended first first, and an unknown write last of all.
+    // The search tries the operation that ended first, and writes with unknown outcomes last.
     ops.sort_by_key(|op| std::cmp::Reverse(op.ended_ns));
     let mut seen = BTreeSet::new();
     let mut left: Vec<(BTreeSet<usize>, Place)> = vec![(BTreeSet::new(), None)];
@@ -94,7 +99,7 @@ pub fn judge(ops: &[Op]) -> Result<(), String> {
             }
         }
     }
-    // Oldest end first, and not more than a person reads.
+    // Report a readable number of operations around the failure, ordered by end time.
     let told = ops
         .iter()
         .rev()
@@ -108,12 +113,14 @@ pub fn judge(ops: &[Op]) -> Result<(), String> {
     ))
 }
 
-/// Where the plan can be after this; nothing when it cannot have been so.
+/// Returns the states that the plan can be in after an operation, or none if the operation is
+/// impossible here.
 fn after(place: &Place, did: &Did) -> Vec<Place> {
     match did {
         Did::Read(seen) => match (place, seen) {
             (None, None) => vec![None],
-            // Created by a write whose answer was lost, or by the taking back of another plan.
+            // The plan was created by a write whose response was lost, or by the rollback of
+            // another plan.
             (None, Some((1, status))) => vec![model(1, [*status])],
             (Some(known), Some((revision, status)))
                 if known.revision == *revision && known.statuses.contains(status) =>
@@ -171,7 +178,8 @@ fn turned(status: &'static str, event: &str) -> Vec<&'static str> {
     }
 }
 
-/// With every status that the plan can reach from there by itself.
+/// Builds a model with the statuses in `from` and every status reachable from them without an
+/// operator.
 fn model(revision: u64, from: impl IntoIterator<Item = &'static str>) -> Place {
     let mut statuses: BTreeSet<&'static str> = from.into_iter().collect();
     loop {
