@@ -1,4 +1,5 @@
-//! Valid values: what simulated clusters wrote into their log, their state's rows and their hosts' ledgers.
+//! Valid inputs for the fuzz targets, collected from simulation runs: log entries, cluster states
+//! and ledgers (the hosts' durable progress records).
 
 use aegis_updates::agent::machine::Ledger;
 use aegis_updates::machine::apply::{apply, apply_first_of_term, apply_membership};
@@ -10,20 +11,22 @@ use crate::setting::Setting;
 use crate::world::World;
 use crate::world::log::Payload;
 
-/// Seeds of the simulation that end well, with releases good and bad, rollbacks, pauses and faults.
+/// Simulation seeds that pass, and that cover good and bad releases, rollbacks, pauses and faults.
 const SEEDS: std::ops::RangeInclusive<u64> = 1..=12;
-/// Of each seed's entries, so that rare commands are not drowned in reports and ticks.
+/// The maximum number of entries per command type and seed, so that reports and ticks do not crowd
+/// out rare commands.
 const PER_KIND: usize = 12;
-/// Between two looks at the ledgers, in virtual time.
+/// The interval at which ledgers are sampled, in simulated time.
 const LEDGERS_EVERY_MS: u64 = 2_000;
 
-/// A submission, and the state that it was about to be applied to.
+/// A log entry, with the state just before it was applied.
 pub struct Moment {
     pub state: State,
     pub position: Position,
     pub submission: Submission,
 }
 
+/// Replays the log of each simulation seed and collects a sample of its entries.
 pub fn moments() -> Vec<Moment> {
     let mut moments = Vec::new();
     for seed in SEEDS {
@@ -61,7 +64,7 @@ pub fn moments() -> Vec<Moment> {
     moments
 }
 
-/// A host's ledger as it lay on its disk, with the clock of that moment.
+/// Collects the distinct ledgers that simulated hosts had on disk while they had work recorded.
 pub fn ledgers() -> Vec<Ledger> {
     let mut ledgers: Vec<Ledger> = Vec::new();
     for seed in SEEDS {

@@ -1,8 +1,14 @@
-//! Whatever bytes arrive from a disk, another member, a client or an operator: nothing panics, nothing grows or lasts
-//! without bound, what is read is read again from what it writes, and what is refused changed nothing. One function a
-//! target; the inputs are mutations of valid values. `SEEDS`, `FROM` and `HOURS` choose how many.
+//! Fuzz tests for input from disks, other members, clients and operators.
+//!
+//! For any input, the code must not panic or use unbounded time or memory. A value that decodes
+//! must survive a round trip, and a rejected input must change nothing.
+//!
+//! Each test in `targets` feeds mutations of valid values to one decoder or parser. `schema` runs
+//! schemathesis against a live member. The environment variables `SEEDS` (number of inputs), `FROM`
+//! (first input) and `HOURS` (minimum duration) control a run.
 
-// The corpus is what the simulation wrote into its log and its ledgers. It brings more than is used here.
+// The corpus comes from the logs and ledgers of the simulation, so its modules are included here.
+// Much of their code is unused in this test binary.
 #[allow(dead_code)]
 #[path = "../simulation/coverage.rs"]
 mod coverage;
@@ -50,6 +56,7 @@ mod schema;
 mod shape;
 mod targets;
 
+/// Reads a number from an environment variable, with a default.
 fn number(variable: &str, otherwise: u64) -> u64 {
     std::env::var(variable)
         .ok()

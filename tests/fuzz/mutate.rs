@@ -1,13 +1,15 @@
-//! Bytes made wrong on purpose, from one seed: bits, cuts, splices, and lengths that promise what is not there.
+//! Byte-level mutation: bit flips, truncations, splices, deep nesting, and length prefixes that
+//! exceed the input.
 
 use std::collections::BTreeMap;
 
 use crate::random::Random;
 
-/// What was done to an input, for the count at the end.
+/// How often each kind of mutation was applied, for the statistics of a run.
 pub type Kinds = BTreeMap<&'static str, u64>;
 
-/// MessagePack's greatest lengths, numbers at the edges, text that parsers stumble over.
+/// Byte sequences that often break decoders: maximal MessagePack lengths, boundary numbers and
+/// awkward JSON tokens.
 const BOMBS: [&[u8]; 14] = [
     &[0xdd, 0xff, 0xff, 0xff, 0xff],
     &[0xdf, 0xff, 0xff, 0xff, 0xff],
@@ -25,11 +27,12 @@ const BOMBS: [&[u8]; 14] = [
     b"\"\"",
 ];
 
-/// Deeper than any decoder may follow on a thread's stack.
+/// A nesting depth that would overflow the stack of a recursive decoder without a depth limit.
 const NESTING: usize = 50_000;
 const NESTS: [&[u8]; 5] = [&[0x91], &[0x81, 0xa1, b'a'], b"[", b"{\"a\":", b"a."];
 
-/// One to four changes.
+/// Returns a copy of `original` with one to four mutations. `others` supplies the bytes for
+/// splices.
 pub fn bytes(random: &mut Random, of: &[u8], others: &[Vec<u8>], kinds: &mut Kinds) -> Vec<u8> {
     let mut bytes = of.to_vec();
     for _ in 0..random.between(1, 4) {

@@ -1,5 +1,7 @@
-//! Feeds one target: every seed as it is, then mutations of seeds, each input from its own number. What a run met is
-//! printed in one line; a violation prints its input and the command that makes it again.
+//! Runs one fuzz target: first on every seed (a valid input), then on mutations of the seeds.
+//!
+//! Each mutated input is derived from its number alone, so a violation can print the command that
+//! reproduces it. A run ends with one line of statistics.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -12,38 +14,40 @@ use crate::number;
 use crate::random::Random;
 use crate::shape::Pool;
 
-/// Far beyond what any of these inputs takes, also on a machine that is busy with other things.
+/// The time limit for one input. It is far above the normal time, even on a busy machine.
 const TIME_MAX: Duration = Duration::from_secs(10);
-/// What one target may have had in memory at once, its corpus included.
+/// The limit on a target's peak memory, including its corpus.
 const MEMORY_MAX_KB: u64 = 1 << 20;
-/// Enough of a kind to see what is wrong.
+/// A run stops after this many violations.
 const SHOWN_MAX: usize = 3;
 
-/// What a target made of an input that is as it should be.
+/// How a target handled an input that caused no violation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Verdict {
-    /// It cannot be read.
+    /// The input could not be decoded.
     Unread,
-    /// It was read, and what it asks for was refused.
+    /// The input was decoded and then rejected.
     Refused,
     Accepted,
 }
 
-/// `Err` says what is violated. The first argument is the number of the seed that the input comes from.
+/// Checks one input, and returns `Err` with a description of any violation. The first argument is
+/// the index of the seed that the input was derived from.
 pub type Judge<'a> = dyn Fn(usize, &[u8]) -> Result<Verdict, String> + 'a;
 
-/// How an input becomes a value whose parts can be changed, and an input again.
+/// Converts inputs to and from JSON values, so that single fields can be mutated.
 pub struct Shape<'a> {
     pub read: &'a dyn Fn(&[u8]) -> Option<Value>,
     pub write: &'a dyn Fn(Value) -> Option<Vec<u8>>,
 }
 
+/// A fuzz target: its valid inputs and the check to run on their mutations.
 pub struct Target<'a> {
-    /// As the test is named.
+    /// The name of the test, which is printed in the command that reproduces a violation.
     pub name: &'static str,
     pub seeds: Vec<Vec<u8>>,
     pub shape: Option<Shape<'a>>,
-    /// Inputs of one CI run.
+    /// The default number of mutated inputs, as used in CI.
     pub inputs: u64,
     pub judge: &'a Judge<'a>,
 }
@@ -58,6 +62,8 @@ struct Met {
 }
 
 impl Target<'_> {
+    /// Runs the target and panics on any violation. A full run also fails unless some mutations
+    /// decode and some do not.
     pub fn run(&self) {
         let began = now();
         let mut met = Met::default();
@@ -66,7 +72,7 @@ impl Target<'_> {
             let verdict = self.put(&mut met, &label, base, seed);
             if verdict == Some(Verdict::Unread) {
                 met.wrong
-                    .push(format!("{label} is valid and cannot be read"));
+                    .push(format!("{label} is valid, but cannot be decoded"));
             }
         }
         let pool = self.pool();
@@ -86,21 +92,25 @@ impl Target<'_> {
         let memory = peak_memory_kb();
         self.print(&met, began.elapsed(), memory);
         assert!(met.wrong.is_empty(), "{}", met.wrong.join("\n\n"));
-        assert!(memory < MEMORY_MAX_KB, "{memory} kB at once");
+        assert!(memory < MEMORY_MAX_KB, "peak memory was {memory} kB");
         let unread = met.verdicts.get(&Verdict::Unread).copied().unwrap_or(0);
         if inputs >= self.inputs {
-            assert!(unread > 0, "no mutation was noticed");
-            assert!(met.runs - unread > self.seeds.len() as u64, "none was read");
+            assert!(unread > 0, "no mutation failed to decode");
+            assert!(
+                met.runs - unread > self.seeds.len() as u64,
+                "no mutation could be decoded"
+            );
         }
     }
 
-    /// The input of this number, always the same.
+    /// Generates the input with this number deterministically. Returns the index of its seed and
+    /// its bytes.
     fn input(&self, number: u64, pool: &Pool, kinds: &mut Kinds) -> (usize, Vec<u8>) {
         let mut random = Random::new(number);
         let base = random.between(0, self.seeds.len() as u64 - 1) as usize;
         let mut of = &self.seeds[base];
         if random.percent(20) {
-            // Another's bytes where this one's are awaited.
+            // Mutate a different seed, so that the input does not match the context of `base`.
             of = random.pick(&self.seeds).unwrap_or(of);
         }
         if let Some(shape) = &self.shape
@@ -123,6 +133,7 @@ impl Target<'_> {
         Pool::of(self.seeds.iter().filter_map(|seed| (shape.read)(seed)))
     }
 
+    /// Checks one input and records the result. A panic or a timeout counts as a violation.
     fn put(&self, met: &mut Met, label: &str, base: usize, bytes: &[u8]) -> Option<Verdict> {
         let began = now();
         let judged = catch_unwind(AssertUnwindSafe(|| (self.judge)(base, bytes)));
@@ -184,7 +195,7 @@ fn now() -> Instant {
     Instant::now()
 }
 
-/// The most that this process ever had in memory.
+/// Returns the peak resident memory of this process.
 fn peak_memory_kb() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));

@@ -1,5 +1,8 @@
-//! Values made wrong on purpose while their shape stays right, so that decoders let most of them through: numbers at
-//! their edges, names of others, parts of other values under the same key.
+//! Structure-aware mutation. It changes single parts of a JSON value, so that most results still
+//! decode and reach the code behind the decoder.
+//!
+//! Mutations include boundary numbers, malformed strings, missing or unknown fields, and values
+//! that occur under the same key elsewhere in the corpus.
 
 use std::collections::BTreeMap;
 
@@ -7,11 +10,11 @@ use serde_json::{Map, Value, json};
 
 use crate::random::Random;
 
-/// What stands under each key anywhere in the corpus.
+/// The values that occur under each object key anywhere in the corpus.
 #[derive(Default)]
 pub struct Pool(BTreeMap<String, Vec<Value>>);
 
-/// A key's parts are drawn from this many of the corpus.
+/// The maximum number of distinct values that are kept per key.
 const KEPT_MAX: usize = 300;
 
 impl Pool {
@@ -41,7 +44,7 @@ impl Pool {
         random.pick(self.0.get(key)?).cloned()
     }
 
-    /// One to three changes.
+    /// Applies one to three mutations to randomly chosen parts of `value`.
     pub fn change(&self, random: &mut Random, value: &mut Value) {
         for _ in 0..random.between(1, 3) {
             let parts = count(value);
@@ -50,7 +53,8 @@ impl Pool {
         }
     }
 
-    /// Changes the part that `left` counts down to, in depth-first order.
+    /// Visits the parts of `value` depth-first, and mutates the one at which `left` reaches zero.
+    /// Returns whether that part was found.
     fn at(&self, random: &mut Random, value: &mut Value, key: &str, left: &mut u64) -> bool {
         if *left == 0 {
             self.change_here(random, value, key);

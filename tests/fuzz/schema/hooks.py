@@ -1,7 +1,7 @@
-"""What the schema fuzzer leaves alone, and the names of things that are there.
+"""Schemathesis hooks that keep a run working and direct it at existing objects.
 
-The token that it speaks with and the longest waits are spared; half of all generated names become those of the plan,
-the node and the spare token that the test has made.
+The hooks protect the token that the fuzzer authenticates with, and shorten long waits. They also replace half of the
+generated path parameters with the names of the plan, node, hold and spare token that the test uses.
 """
 
 import re

@@ -1,6 +1,8 @@
-//! The schema fuzzer against a live member: it reads the API's own description, makes requests right and wrong by it,
-//! and judges every answer by it. The member beside it is looked at before and after each request: no answer is a
-//! failure of ours, and whatever is refused has changed nothing.
+//! Runs schemathesis against a live member. It generates valid and invalid requests from the
+//! OpenAPI document, and checks each response against that document.
+//!
+//! In addition, `monitor` compares the member's state before and after each request. No response
+//! may be a server error, and a rejected request must change nothing.
 
 mod watch;
 
@@ -28,9 +30,10 @@ use crate::rig::{ME, Rig};
 use crate::scene::{secret_of, spec, token};
 use watch::Watch;
 
-/// Where the fuzzer is, as `cargo xtask setup` installs it.
+/// The environment variable with the path of the Python interpreter that `cargo xtask setup`
+/// installs. schemathesis is in the same directory.
 const VARIABLE: &str = "TESTED_PYTHON";
-/// A run of the default length takes a tenth of it.
+/// The time limit for a run. A run of the default length takes about a tenth of it.
 const LIMIT: Duration = Duration::from_secs(500);
 const CHECKS: &str = "not_a_server_error,status_code_conformance,content_type_conformance,\
                       response_headers_conformance,response_schema_conformance,negative_data_rejection,\
@@ -45,17 +48,18 @@ async fn schema_as_an_administrator() {
     assert!(watch.changed() > 0, "an administrator changed nothing");
 }
 
-/// Everything that would change something is refused, and nothing has changed at the end.
+/// Every write by a viewer must be rejected and leave the state unchanged.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn schema_as_a_viewer() {
     let Some(watch) = run(Role::Viewer, "coverage,fuzzing", 4).await else {
         return;
     };
-    assert!(watch.answered(403) >= 100, "it met {}", watch.statuses());
+    assert!(watch.answered(403) >= 100, "statuses: {}", watch.statuses());
     assert_eq!(watch.changed(), 0, "a viewer changed something");
 }
 
-/// `None`: the fuzzer is not there.
+/// Fuzzes a one-member cluster with a token of `role`. Returns `None` if schemathesis is not
+/// installed.
 async fn run(role: Role, phases: &str, examples: u64) -> Option<Arc<Watch>> {
     let python = std::env::var_os(VARIABLE).map(PathBuf::from);
     let program = python.map(|python| python.with_file_name("schemathesis"));
@@ -86,7 +90,9 @@ async fn run(role: Role, phases: &str, examples: u64) -> Option<Arc<Watch>> {
         phases,
         number("EXAMPLES", examples),
     );
-    let output = timeout(LIMIT, fuzzing).await.expect("it ends in time");
+    let output = timeout(LIMIT, fuzzing)
+        .await
+        .expect("schemathesis finishes in time");
     stop.cancel();
     let wrong = watch.wrong();
     println!(
@@ -100,11 +106,12 @@ async fn run(role: Role, phases: &str, examples: u64) -> Option<Arc<Watch>> {
     assert!(wrong.is_empty(), "{}\n{said}", wrong.join("\n"));
     let failed = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{said}\n{failed}");
-    // Of some two thousand requests these are a small part; without them nothing was put to the test.
+    // A run makes about 2,000 requests. Without this many successes and rejections, it has not
+    // exercised the API.
     let met = |status, least| watch.answered(status) >= least;
     assert!(
         met(200, 100) && met(400, 100),
-        "it met {}",
+        "statuses: {}",
         watch.statuses()
     );
     Some(watch)

@@ -1,4 +1,5 @@
-//! Stands before the API of a live member and looks at it before and after each request, one at a time.
+//! Middleware for the schema fuzzer. It handles one request at a time, and compares the member's
+//! state before and after each.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,9 +14,10 @@ use tokio::time::Instant;
 
 use crate::rig::{LATE, Rig};
 
-/// Enough to see what is wrong.
+/// The maximum number of violations that are reported.
 const SHOWN_MAX: usize = 5;
 
+/// The member under test, with statistics on the requests that it has handled.
 pub struct Watch {
     rig: Rig,
     began: Instant,
@@ -52,7 +54,7 @@ impl Watch {
         self.locked().statuses.get(&status).copied().unwrap_or(0)
     }
 
-    /// Requests after which the member was another than before.
+    /// Returns the number of requests that changed the member's state.
     pub fn changed(&self) -> u64 {
         self.locked().changed
     }
@@ -82,6 +84,8 @@ impl Watch {
     }
 }
 
+/// Passes a request to the API, and records a violation if it causes a server error or is rejected
+/// after changing the state.
 pub async fn look(State(watch): State<Arc<Watch>>, request: Request, next: Next) -> Response<Body> {
     let _alone = watch.alone.lock().await;
     let (parts, body) = request.into_parts();
@@ -99,7 +103,7 @@ pub async fn look(State(watch): State<Arc<Watch>>, request: Request, next: Next)
         *request.method_mut() = parts.method.clone();
         *request.uri_mut() = parts.uri.clone();
         *request.headers_mut() = parts.headers.clone();
-        // The router's own word on the path is among them.
+        // The extensions include the router's path parameters.
         *request.extensions_mut() = parts.extensions.clone();
         next.clone().run(request)
     };
@@ -123,15 +127,17 @@ pub async fn look(State(watch): State<Arc<Watch>>, request: Request, next: Next)
     Response::from_parts(response.0, Body::from(response.1))
 }
 
-/// Nothing was appended, for certain, because the member's own tasks were kept waiting by whatever else this machine
-/// does: no fault of the answer, and no test of it.
+/// Returns whether the member reported no quorum or no leader. In a one-member cluster, this means
+/// that a busy machine starved its tasks. Nothing was appended, so the request can be retried, and
+/// the response is not a violation.
 fn is_starved((parts, body): &(Parts, Bytes)) -> bool {
     let code = ["quorum_lost", "no_leader"].map(|code| format!("\"code\":\"{code}\""));
     let text = String::from_utf8_lossy(body);
     parts.status == StatusCode::SERVICE_UNAVAILABLE && code.iter().any(|code| text.contains(code))
 }
 
-/// The answer as a whole. A stream of events, which goes on for as long as its plan, is one event of ours.
+/// Reads the whole response. An event stream lasts as long as its plan, so it is replaced with a
+/// single final event.
 async fn ended(response: Response<Body>) -> (Parts, Bytes) {
     let (parts, body) = response.into_parts();
     let kind = parts.headers.get(header::CONTENT_TYPE);

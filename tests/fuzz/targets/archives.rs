@@ -1,4 +1,5 @@
-//! Archives, which a host looks into before it knows who made them.
+//! Fuzzes tar and zip archives, which a host opens before it has verified their origin. Extraction
+//! must never write outside the destination directory.
 
 use std::fs::{self, File};
 use std::io::{Seek as _, Write as _};
@@ -63,10 +64,10 @@ fn judge(bytes: &[u8]) -> std::io::Result<Result<Verdict, String>> {
     let around = tempfile::tempdir()?;
     let inside = around.path().join("inside");
     fs::create_dir(&inside)?;
-    // Whether it could be unpacked is not the question.
+    // Extraction may fail. Only where it writes matters.
     let _ = extract(&file, &inside);
     if fs::read_dir(around.path())?.count() != 1 {
-        return Ok(Err("it wrote outside of its directory".to_owned()));
+        return Ok(Err("extraction wrote outside its directory".to_owned()));
     }
     Ok(Ok(match chosen(&file, Path::new("server")) {
         Ok(_) => Verdict::Accepted,

@@ -1,4 +1,5 @@
-//! The configuration: text, and after it environment variables. What is read says the same when it is written.
+//! Fuzzes the configuration file and the environment variables that override it. A configuration
+//! that parses must survive a round trip through TOML.
 
 use aegis_updates::config::check::check;
 use aegis_updates::config::example::EXAMPLE;
@@ -6,7 +7,8 @@ use aegis_updates::config::load::parse;
 
 use crate::runner::{Target, Verdict};
 
-/// Between the text and the variables, one `NAME=value` a line.
+/// Separates the file's text from the environment variables in an input. The variables follow as
+/// one `NAME=value` per line.
 const VARIABLES: char = '\u{1}';
 
 #[test]
@@ -24,7 +26,8 @@ fn configuration() {
     }
     let valid = seeds.iter().map(|text| text.clone().into_bytes());
     let mut seeds: Vec<_> = valid.collect();
-    // Lines and names that are known, in whatever order mutations put them together.
+    // Append the example's lines as comments, so that mutations can turn them into settings with
+    // known keys, in any order.
     let lines: Vec<&str> = whole.lines().collect();
     for part in lines.chunks(6) {
         let wrapped = format!("{EXAMPLE}\n# {}", part.join("\n# "));
@@ -58,6 +61,6 @@ fn judge(bytes: &[u8]) -> Result<Verdict, String> {
     match parse(&written, "again", std::iter::empty()) {
         Ok(again) if again == config && refused => Ok(Verdict::Refused),
         Ok(again) if again == config => Ok(Verdict::Accepted),
-        other => Err(format!("{config:?} is read as {other:?}")),
+        other => Err(format!("{config:?} was parsed again as {other:?}")),
     }
 }

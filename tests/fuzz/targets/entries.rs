@@ -1,4 +1,5 @@
-//! Entries of the log: whatever can be read is applied, panics never, and leaves a state in which all holds.
+//! Fuzzes Raft log entries. Every entry that decodes is applied, and must leave a state that passes
+//! the state machine's consistency checks.
 
 use aegis_updates::access::principal::Principal;
 use aegis_updates::base::ids::PlanId;
@@ -17,7 +18,8 @@ use serde_json::Value;
 use crate::corpus::{Moment, moments};
 use crate::runner::{Shape, Target, Verdict};
 
-/// A silence that no plan is judged for: what is refused after it changes nothing at all.
+/// A gap between entries that is too short to count as a quorum loss. A command that is rejected
+/// after such a gap must change nothing.
 const SHORT_MS: u64 = 1_000;
 
 #[test]
@@ -43,7 +45,7 @@ fn judge(moment: &Moment, bytes: &[u8]) -> Result<Verdict, String> {
     };
     let again = encode_submission(&submission).map_err(|error| error.to_string())?;
     if decode_submission(&again).as_ref() != Ok(&submission) {
-        return Err("it is read otherwise from what it writes".to_owned());
+        return Err("the entry changed in a round trip".to_owned());
     }
     let mut state = moment.state.clone();
     let outcome = apply(&mut state, moment.position, &submission);
@@ -64,7 +66,8 @@ fn judge(moment: &Moment, bytes: &[u8]) -> Result<Verdict, String> {
     Ok(Verdict::Refused)
 }
 
-/// What comes next in any cluster's life, on what the entry left.
+/// Applies a series of ordinary commands to the state that the fuzzed entry produced. This finds
+/// accepted values that only cause a failure later.
 fn aftermath(mut state: State, moment: &Moment) -> Result<(), String> {
     let own = &moment.submission;
     let plan = state.plans.keys().next_back().copied().unwrap_or(PlanId(1));
@@ -112,9 +115,10 @@ fn aftermath(mut state: State, moment: &Moment) -> Result<(), String> {
     Ok(())
 }
 
+/// Returns a digest of the parts of the state that a rejected command must not change.
 fn effects(state: &State) -> Result<impl PartialEq, String> {
     let mut state = state.clone();
-    // Entered by the entry, whatever becomes of it.
+    // Any entry can change this flag, even if its command is rejected.
     state.head.membership.joint = false;
     image::digest_of_effects(&state)
 }
@@ -123,15 +127,15 @@ fn same_again(result: &Result<Reply, Refusal>) -> Result<(), String> {
     let bytes = rmp_serde::to_vec_named(result).map_err(|error| error.to_string())?;
     match rmp_serde::from_slice::<Result<Reply, Refusal>>(&bytes) {
         Ok(read) if read == *result => Ok(()),
-        other => Err(format!("{result:?} is read as {other:?}")),
+        other => Err(format!("{result:?} was decoded as {other:?}")),
     }
 }
 
-/// What is written down is the state.
+/// Checks that the state is unchanged after it is encoded as rows and restored.
 fn restored(state: &State) -> Result<(), String> {
     let read = image::restore(image::all(state)?.into_iter())?;
     match image::digest(&read)? == image::digest(state)? {
         true => Ok(()),
-        false => Err("the rows give another state".to_owned()),
+        false => Err("the state changed when it was restored from its rows".to_owned()),
     }
 }

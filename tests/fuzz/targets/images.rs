@@ -1,4 +1,5 @@
-//! Image files: one that is not refused gives the rows that were written, and a state or a plain refusal.
+//! Fuzzes Raft snapshot files. The rows of a file that decodes must survive a round trip, and
+//! restoring them must return either a state or an error.
 
 use std::path::Path;
 
@@ -11,7 +12,7 @@ use crate::runner::{Target, Verdict};
 
 #[test]
 fn images() {
-    // In memory where there is such a file system: every image written is synced.
+    // Prefer an in-memory file system, because every snapshot write is synced.
     let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
     let dir = dir.expect("a directory");
     let path = dir.path().join("fuzzed.image");
@@ -43,7 +44,7 @@ fn judge(path: &Path, bytes: &[u8]) -> Result<Verdict, String> {
     image_rows::write(path, &rows).map_err(|error| error.to_string())?;
     let again = image_rows::read(path).map_err(|error| error.to_string())?;
     if again.as_ref() != Some(&rows) {
-        return Err("the rows are others when they are read again".to_owned());
+        return Err("the rows changed in a round trip".to_owned());
     }
     let application =
         |(column, key, value)| (column == Column::Application).then_some((key, value));

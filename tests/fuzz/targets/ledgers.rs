@@ -1,4 +1,5 @@
-//! Ledger files: one that is read is the same when it is written again, and no host's machine panics over it.
+//! Fuzzes ledger files, the hosts' durable progress records. A ledger that decodes must survive a
+//! round trip, and must not make the host's state machine panic.
 
 use aegis_updates::agent::machine::{Applied, HealthProbe, Host, Input, Ledger, Now, advance};
 use aegis_updates::base::digest::Digest;
@@ -32,14 +33,15 @@ fn judge(bytes: &[u8]) -> Result<Verdict, String> {
     let again = serde_json::to_vec(&ledger).map_err(|error| error.to_string())?;
     match serde_json::from_slice::<Ledger>(&again) {
         Ok(read) if read == ledger => {}
-        other => return Err(format!("{ledger:?} is read as {other:?}")),
+        other => return Err(format!("{ledger:?} was decoded as {other:?}")),
     }
     let _ = ledger.startable();
     live(ledger);
     Ok(Verdict::Accepted)
 }
 
-/// A daemon starts with it, in the boot in which it was written and in another, early and late.
+/// Starts a host's state machine from the ledger and feeds it typical inputs. Covers both the boot
+/// that wrote the ledger and a later boot, at several uptimes.
 fn live(ledger: Ledger) {
     let other = Digest::of(b"another boot");
     for boot in [ledger.boot.unwrap_or(other), other] {

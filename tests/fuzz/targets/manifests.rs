@@ -1,4 +1,5 @@
-//! What is said of a signed release, and the certificates of its builders: a word that was not signed never counts.
+//! Fuzzes release manifests with their builder certificates and attestations. No mutation may make
+//! them valid for a binary that was not signed.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
@@ -20,7 +21,7 @@ async fn manifests() {
     let (file, key) = (directory.path().join("built"), directory.path().join("key"));
     std::fs::write(&file, "built").expect("written");
     let public = keygen(&key).expect("a key");
-    let public = SubjectPublicKeyInfoDer::from_pem_file(public).expect("its public half");
+    let public = SubjectPublicKeyInfoDer::from_pem_file(public).expect("the public key");
     let source = ("https://source.example", "0a1b");
     let certificate = certify(&file, "https://ci.example", source, &key).await;
     let evidence = directory.path().join("evidence");
@@ -54,14 +55,14 @@ fn judge(bytes: &[u8], builders: &Builders) -> Result<Verdict, String> {
     };
     let again = serde_json::to_value(&manifest).map_err(|error| error.to_string())?;
     if Manifest::read(again).as_ref() != Ok(&manifest) {
-        return Err(format!("{manifest:?} is read as another"));
+        return Err(format!("{manifest:?} changed in a round trip"));
     }
     let certificates = &manifest.certificates;
     if builders.judge(certificates, &Digest::of(b"other")).is_ok() {
-        return Err("it certifies what nobody signed".to_owned());
+        return Err("the certificates are accepted for an unsigned binary".to_owned());
     }
     if enclave::judge(&builders.keys, certificates, &Digest::of(b"other")).is_ok() {
-        return Err("nobody verified where that was built".to_owned());
+        return Err("the attestation is accepted for an unattested binary".to_owned());
     }
     match builders.judge(certificates, &Digest::of(b"built")) {
         Ok(_) => Ok(Verdict::Accepted),

@@ -1,5 +1,5 @@
-//! What members say to each other: Raft's bodies, and the product's own. Whatever is read is written so that it is
-//! read the same again.
+//! Fuzzes the messages between members, both Raft's and the product's own. A message that decodes
+//! must survive a round trip.
 
 use aegis_updates::access::principal::{Principal, Role};
 use aegis_updates::base::digest::Digest;
@@ -19,6 +19,7 @@ use serde::de::DeserializeOwned;
 use crate::corpus::moments;
 use crate::runner::{Target, Verdict};
 
+/// Decodes a body as one message type and encodes it again.
 type Again = fn(&[u8]) -> Result<Vec<u8>, String>;
 
 #[test]
@@ -78,13 +79,14 @@ fn peer_bodies() {
     target.run();
 }
 
+/// Builds an input: one byte that selects the message type, followed by the body.
 fn tagged(kind: u8, body: Vec<u8>) -> Vec<u8> {
     let mut bytes = vec![kind];
     bytes.extend(body);
     bytes
 }
 
-/// Reads a body of the kind with this number, and writes it again.
+/// Decodes a body as the message type with this index, and encodes it again.
 type Read<'a> = dyn Fn(usize, &[u8]) -> Result<Vec<u8>, String> + 'a;
 
 fn judge(bytes: &[u8], read: &Read) -> Result<Verdict, String> {
@@ -98,7 +100,7 @@ fn judge(bytes: &[u8], read: &Read) -> Result<Verdict, String> {
     match read(kind, &written) {
         Ok(again) if again == written => Ok(Verdict::Accepted),
         other => Err(format!(
-            "it is written as {written:?} and then as {other:?}"
+            "encoded as {written:?}, but as {other:?} after a round trip"
         )),
     }
 }

@@ -1,4 +1,5 @@
-//! One file a target: its seeds, and what must hold for whatever bytes take their place.
+//! The fuzz targets, one file per kind of input. Each file builds its seeds (valid inputs) and
+//! defines what must hold for any mutation of them.
 
 mod archives;
 mod configuration;

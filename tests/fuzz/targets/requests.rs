@@ -1,5 +1,5 @@
-//! Requests to the API: whatever stands in path, query and body, the answer is no failure of ours, its error has the
-//! one shape, and what was refused changed nothing.
+//! Fuzzes the path, query, headers and body of API requests. No request may cause a server error,
+//! every error must have the standard shape, and a rejected request must not write to the journal.
 
 use std::sync::Arc;
 
@@ -16,7 +16,8 @@ use tower::ServiceExt as _;
 use crate::memory::{Core, secret_of};
 use crate::runner::{Shape, Target, Verdict};
 
-/// An input is a JSON text: the route's number, what stands for each parameter of its path, query, headers, body.
+/// Each input is a JSON array: the route's index, the value for its path parameters, the query, the
+/// headers and the body.
 #[test]
 fn requests() {
     let target = Target {
@@ -69,7 +70,7 @@ fn seeds() -> Vec<Value> {
             _ if route.method == "GET" => "consistency=local",
             _ => "",
         };
-        // One for the plan that is there, one for the node.
+        // Use the name of an existing plan, node and token as the path parameter.
         for named in ["p-1", "node-1", "viewer-1"] {
             let headers =
                 json!({ "x-reason": "why", "idempotency-key": "k-1", "if-match": "\"1\"" });
@@ -154,7 +155,7 @@ async fn ask(request: Request<Body>) -> Result<Verdict, String> {
     }
     match core.journal_length() == before {
         true => Ok(Verdict::Refused),
-        false => Err(format!("{status} {body} left a trace of {shown}")),
+        false => Err(format!("{status} {body} wrote to the journal: {shown}")),
     }
 }
 
@@ -165,7 +166,7 @@ async fn send(api: &Arc<Api>, request: Request<Body>) -> Result<Response<Body>, 
     }
 }
 
-/// The plan that the requests are about.
+/// Creates the plan `p-1`, which the requests refer to.
 async fn create(api: &Arc<Api>) {
     let body = json!({
         "version": "1.1.0",
@@ -180,6 +181,6 @@ async fn create(api: &Arc<Api>) {
         )
         .body(Body::from(body.to_string()))
         .expect("a request");
-    let created = send(api, request).await.expect("an answer");
+    let created = send(api, request).await.expect("a response");
     assert_eq!(created.status(), 201);
 }

@@ -1,4 +1,5 @@
-//! Rows of the state: one that is read is the same row when it is written again, under the same key.
+//! Fuzzes the stored key-value rows of the cluster state. A row that decodes must be written back
+//! under the same key, and must survive a round trip.
 
 use std::collections::BTreeSet;
 
@@ -26,7 +27,7 @@ fn rows() {
     target.run();
 }
 
-/// The key's length, the key, the value.
+/// Encodes a row as an input: the key's length in two bytes, the key, and the value.
 fn joined((key, value): &Row) -> Vec<u8> {
     let mut bytes = (key.len() as u16).to_be_bytes().to_vec();
     bytes.extend_from_slice(key);
@@ -48,7 +49,7 @@ fn judge(bytes: &[u8]) -> Result<Verdict, String> {
     let Ok(state) = restore(std::iter::once(row)) else {
         return Ok(Verdict::Unread);
     };
-    // Nonsense may break what must hold; it may not break who looks.
+    // The consistency checks may report violations for a nonsensical state, but must not panic.
     let _ = check(&state);
     let written = all(&state)?;
     if !written.iter().any(|(written, _)| *written == key) {
@@ -56,11 +57,11 @@ fn judge(bytes: &[u8]) -> Result<Verdict, String> {
             .iter()
             .map(|(key, _)| String::from_utf8_lossy(key))
             .collect();
-        return Err(format!("it is written under {keys:?}"));
+        return Err(format!("the row was written back under {keys:?}"));
     }
     let again = restore(written.iter().cloned())?;
     match all(&again)? == written {
         true => Ok(Verdict::Accepted),
-        false => Err("it is written otherwise the second time".to_owned()),
+        false => Err("the rows changed in a second round trip".to_owned()),
     }
 }

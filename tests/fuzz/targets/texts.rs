@@ -1,4 +1,5 @@
-//! The small texts that stand in paths, files and flags: names, ids, digests, durations, tickets.
+//! Fuzzes the parsers for short strings in paths, files and flags: names, IDs, digests, durations,
+//! roles, URL origins and join tickets.
 
 use std::fmt::{Debug, Display};
 use std::str::FromStr;
@@ -44,7 +45,7 @@ fn judge(bytes: &[u8]) -> Result<Verdict, String> {
     if let Some(ticket) = &ticket
         && JoinTicket::from_str(&ticket.reveal()).as_ref() != Ok(ticket)
     {
-        return Err("the ticket is another".to_owned());
+        return Err("the ticket changed in a round trip".to_owned());
     }
     let origins = Origins::parse(&[text.to_string()]).is_ok();
     let read = [
@@ -62,13 +63,16 @@ fn judge(bytes: &[u8]) -> Result<Verdict, String> {
     }
 }
 
-/// Whether it is one; then what it shows is it again.
+/// Returns whether `text` parses as a `T`. Fails if the value's `Display` output does not parse to
+/// the same value.
 fn same<T: FromStr + Display + PartialEq + Debug>(text: &str) -> Result<bool, String> {
     let Ok(value) = text.parse::<T>() else {
         return Ok(false);
     };
     match value.to_string().parse::<T>() {
         Ok(again) if again == value => Ok(true),
-        _ => Err(format!("{value:?} shows itself as {value}")),
+        _ => Err(format!(
+            "{value:?} is displayed as {value}, which does not parse to the same value"
+        )),
     }
 }

@@ -1,4 +1,5 @@
-//! A plan with canaries takes no more nodes than these until a person has seen them updated, and has resumed it.
+//! Checks plans with `--canary`: only the canary nodes are updated until all of them are done and
+//! an operator has resumed the plan.
 
 use aegis_updates::plans::plan::Plan;
 use aegis_updates::plans::progress::{Progress, Status};
@@ -19,18 +20,20 @@ pub fn judge(step: &Step<'_>, orders: &Orders) -> Result<(), String> {
     match others.filter(|(_, node)| went(node)).count() {
         before if before < canaries => Ok(()),
         before => Err(format!(
-            "{} follows {before} of {canaries} canaries, and nobody said that it may",
+            "{} was granted after {before} of {canaries} canary nodes, but no operator resumed the plan",
             grant.node
         )),
     }
 }
 
+/// Returns whether the plan has canary nodes and has updated all of them.
 pub fn are_updated(plan: &&Plan) -> bool {
     let canaries = plan.strategy.canary as usize;
     canaries > 0 && plan.nodes.values().filter(|node| is_updated(node)).count() >= canaries
 }
 
-/// One that had the release before shows nothing.
+/// Returns whether this plan updated the node. A node that already ran the release does not test
+/// the update, so it does not count.
 fn is_updated(node: &Progress) -> bool {
     node.permitted && node.status == Status::Updated
 }

@@ -1,5 +1,10 @@
-//! What people change afterwards. A plan that has begun keeps its file. A token opens by its newest secret; nobody takes
-//! over one that has a say, and one whose secret a replaced administrator saw opens nothing. Labels stay as they were told.
+//! Checks on commands that modify existing objects: plan edits, token rotations and node labels.
+//!
+//! - A plan that has started keeps its release file.
+//! - Only the newest secret of a token is valid.
+//! - An unexpired token with an approval key can be rotated only by its own holder.
+//! - A token whose secret a replaced administrator has seen is invalid.
+//! - Labels match the accepted commands.
 
 use aegis_updates::machine::commands::Command;
 
@@ -14,7 +19,10 @@ pub fn judge(step: &Step<'_>, orders: &Orders) -> Result<(), String> {
             let brings = plan.release.as_ref().map(|release| release.sha256);
             let was = orders.files.get(&plan.id);
             match plan.executed_wall_ms.is_some() && was.is_some_and(|was| Some(*was) != brings) {
-                true => Err(format!("{} has begun, and gets another file", plan.id)),
+                true => Err(format!(
+                    "the release file of {} was changed after the plan started",
+                    plan.id
+                )),
                 false => Ok(()),
             }
         }
@@ -22,7 +30,11 @@ pub fn judge(step: &Step<'_>, orders: &Orders) -> Result<(), String> {
             let now_ms = state.head.clock.wall_ms;
             let holder = orders.tokens.get(&rotate.id);
             match holder.is_some_and(|of| of.key.is_some() && now_ms < of.until_wall_ms) {
-                true => Err(format!("{} takes over the token of {}", by(), rotate.id)),
+                true => Err(format!(
+                    "{} rotated the token of the approver {}",
+                    by(),
+                    rotate.id
+                )),
                 false => Ok(()),
             }
         }
@@ -30,7 +42,8 @@ pub fn judge(step: &Step<'_>, orders: &Orders) -> Result<(), String> {
     }
 }
 
-/// With the orders of this entry too.
+/// Checks that the tokens and labels in the state match the accepted commands. `history` must
+/// include this entry.
 pub fn are_as_told(step: &Step<'_>, orders: &Orders) -> Result<(), String> {
     if step.facts.is_empty() {
         return Ok(());
@@ -42,10 +55,13 @@ pub fn are_as_told(step: &Step<'_>, orders: &Orders) -> Result<(), String> {
             continue;
         };
         if holder.hash.is_some_and(|hash| hash != token.hash) {
-            return Err(format!("{id} opens by an old secret"));
+            return Err(format!("{id} still accepts an old secret"));
         }
         if holder.is_out {
-            return Err(format!("{id} opens, and {} knows it", holder.made_by));
+            return Err(format!(
+                "{id} is still valid, but {} knows its secret",
+                holder.made_by
+            ));
         }
     }
     for node in step.after.nodes.values() {

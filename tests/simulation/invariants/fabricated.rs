@@ -1,4 +1,6 @@
-//! Bad records by hand, and the checker that must refuse each. A checker that cannot fail proves nothing.
+//! Tests of the invariant checks themselves. Each test fabricates a state, a command or a journal
+//! fact that violates an invariant, and asserts that the check rejects it. A check that cannot fail
+//! would prove nothing.
 
 #[path = "fabricated/agreed.rs"]
 mod agreed;
@@ -35,11 +37,12 @@ use crate::setting::plain;
 use crate::world::World;
 use crate::world::truth::Truth;
 
+/// Member 1, which leads when the cluster has just formed.
 const FIRST: Principal = Principal::Member {
     member: MemberId(1),
 };
 
-/// A formed cluster of three with a live plan, all nodes staged.
+/// Returns a three-node cluster with an active plan whose release is staged on every node.
 fn world() -> World {
     let mut world = World::new(1, plain(3), false);
     world.form();
@@ -55,6 +58,7 @@ fn name(number: usize) -> NodeName {
     format!("n{number}").parse().unwrap()
 }
 
+/// Builds the health samples of a grant, for the nodes n1 to n3.
 fn evidence(healthy: [bool; 3], age_ms: u64) -> Vec<Evidence> {
     let one = |(number, healthy): (usize, bool)| Evidence {
         node: name(number + 1),
@@ -77,6 +81,7 @@ fn grant(world: &World, node: usize, evidence: Vec<Evidence>) -> Command {
     })
 }
 
+/// Runs `check` on an entry in which the leader's `command` was accepted.
 fn judged(
     judge: impl FnOnce(&Step<'_>) -> Result<(), String>,
     command: &Command,
@@ -117,7 +122,7 @@ fn record(fact: Fact) -> Record {
     }
 }
 
-/// What an accepted grant of `node` writes, judged in a cluster that stood like `before`.
+/// Returns the invariant that an update grant for `node` violates in the state `before`, if any.
 fn granted(
     before: &State,
     node: usize,
@@ -139,7 +144,7 @@ fn granted(
     by_facts(before, fact)
 }
 
-/// The invariant that a fact breaks.
+/// Returns the invariant that `fact` violates, if any.
 fn by_facts(before: &State, fact: Fact) -> Option<&'static str> {
     let facts = [Record {
         term: before.head.term.number,
@@ -149,7 +154,7 @@ fn by_facts(before: &State, fact: Fact) -> Option<&'static str> {
     by_command(&command, before, &facts)
 }
 
-/// The invariant that a command breaks which wrote these facts.
+/// Returns the invariant that `command` violates if it writes `facts`, if any.
 fn by_command(command: &Command, before: &State, facts: &[Record]) -> Option<&'static str> {
     let mut broken = None;
     let judge = |step: &Step<'_>| {
@@ -234,7 +239,7 @@ fn i2_two_nodes_down_by_plan() {
 #[test]
 fn i3_another_node_unhealthy_or_unknown_or_too_few_voters() {
     let world = world();
-    // One healthy node besides is enough for I1, so that I3 has the word.
+    // One other healthy node now satisfies I1, so that I3 is the first invariant to fail.
     let mut state = world.oracle.state.clone();
     state
         .plans
@@ -356,7 +361,10 @@ fn i10_completed_with_another_version_and_rolled_back_with_the_new_binary() {
 #[test]
 fn i11_a_plan_that_moves_for_ever_and_a_node_left_drained() {
     let mut world = world();
-    assert!(i11::unrest(&world).is_some(), "a live plan is no rest");
+    assert!(
+        i11::unrest(&world).is_some(),
+        "a cluster with an active plan has not converged"
+    );
     let plan = world.oracle.state.plans.get_mut(&PlanId(1)).unwrap();
     plan.status = Status::Completed;
     world.run_until(2_000, |_| false);
@@ -440,11 +448,11 @@ fn i11_a_sick_node_whose_way_back_waits_for_a_slot() {
     assert_eq!(
         i11::waits_for_a_slot(state, &view, &waits),
         Ok(()),
-        "it is healthy"
+        "n2 is healthy"
     );
     let host = view.hosts.get_mut(&name(2)).unwrap();
     let Heard::Lately { sample, .. } = &mut host.heard else {
-        panic!("it was heard");
+        panic!("n2 should be reachable");
     };
     let sample = std::sync::Arc::make_mut(sample);
     sample.healthy = false;

@@ -1,5 +1,9 @@
-//! The invariants that every net asks of its journal, here with how the cluster stood by the state itself: a fact that
-//! the machine forgot to write cannot hide anything.
+//! Applies the testbed's journal rules, which all test suites share, to each entry of the
+//! simulation.
+//!
+//! A rule evaluates one fact (an audit event in the journal) against the preceding cluster status.
+//! Other suites reconstruct that status from the journal. Here it is built from the state machine's
+//! own state, so a missing fact cannot hide a violation.
 
 use std::collections::BTreeMap;
 
@@ -15,6 +19,7 @@ use aegis_updates_testbed::rules::{self, i01};
 
 use crate::oracle::Step;
 
+/// Returns the name and the description of the first rule that the entry violates.
 pub fn judge(step: &Step<'_>) -> Option<(&'static str, String)> {
     let before = standing(step.before?, step.command);
     let mut facts = step.facts.iter();
@@ -25,7 +30,8 @@ pub fn judge(step: &Step<'_>) -> Option<(&'static str, String)> {
         .or_else(|| Some(("facts", slots_are_freed(step).err()?)))
 }
 
-/// The right to be down ends by a fact that says how, or another node goes down beside one that nobody heard.
+/// Checks that a slot (a node's right to be down) is only freed with a `SlotFreed` fact. A slot
+/// that is dropped silently lets a second node go down while the first is unaccounted for.
 fn slots_are_freed(step: &Step<'_>) -> Result<(), String> {
     let held = step
         .before
@@ -37,13 +43,20 @@ fn slots_are_freed(step: &Step<'_>) -> Result<(), String> {
             |fact: &Fact| matches!(fact, Fact::SlotFreed { node: of, .. } if *of == node.name);
         let stays = step.after.nodes.get(&node.name).is_none_or(holds);
         if !stays && !step.facts.iter().any(|record| told(&record.fact)) {
-            return Err(format!("{} lost its slot, and no fact says how", node.name));
+            return Err(format!(
+                "{} lost its slot without a SlotFreed fact",
+                node.name
+            ));
         }
     }
     Ok(())
 }
 
-/// No fact says whether a rollback was marked. One that was not asks for enough healthy others, however its own node is.
+/// Checks I1 for a rollback grant that is not `marked`, that is, not granted because the node is
+/// unhealthy. Such a grant needs enough other healthy databases, whatever the health of its own
+/// node.
+///
+/// The shared rule cannot check this, because the journal does not record the mark.
 fn unmarked(step: &Step<'_>, before: &Standing) -> Result<(), String> {
     let (Command::Grant(grant), Ok(_)) = (step.command, step.result) else {
         return Ok(());
@@ -62,7 +75,8 @@ fn unmarked(step: &Step<'_>, before: &Standing) -> Result<(), String> {
     i01::enough_stay(before, node, evidence)
 }
 
-/// What is accepted and never written is judged by nobody.
+/// Checks that each accepted grant or permit writes its fact. Otherwise the shared rules would
+/// never see it.
 fn is_written(step: &Step<'_>) -> Result<(), String> {
     let says = |fact: &Fact| match step.command {
         Command::Grant(_) => matches!(fact, Fact::Granted { .. }),
@@ -72,14 +86,18 @@ fn is_written(step: &Step<'_>) -> Result<(), String> {
     let must = matches!(step.command, Command::Grant(_) | Command::AcceptPermit(_));
     if must && step.result.is_ok() && !step.facts.iter().any(|record| says(&record.fact)) {
         return Err(format!(
-            "{} was accepted, and no fact says so",
+            "{} was accepted, but is not in the journal",
             step.command.name()
         ));
     }
     Ok(())
 }
 
-/// Live plans have one budget, the strictest one's. A node that holds a slot may have got it before that plan began.
+/// Converts the state into the cluster status that the shared rules take.
+///
+/// Active plans share the strictest plan's `max_unavailable`. A node that already holds a slot may
+/// have received it before that plan started, so its grant is checked against the most permissive
+/// plan.
 fn standing(state: &State, command: &Command) -> Standing {
     let holds = |grant: &Grant| {
         state
@@ -117,11 +135,12 @@ fn standing(state: &State, command: &Command) -> Standing {
             .filter(passes)
             .map(|plan| plan.id)
             .collect(),
-        // By the digest, another rule judges that.
+        // Quarantined releases are left out, because `permits` checks them by digest.
         ..Standing::default()
     }
 }
 
+/// Converts one node for the shared rules. The caller fills in its plan.
 fn stood(node: &Node) -> standing::Node {
     let mut attempts = BTreeMap::new();
     for open in node

@@ -1,26 +1,30 @@
-//! What one is told of a database by others (SPEC §4, §6): silence is no sickness, and a word from before a restart
-//! says nothing of what came after it.
+//! Checks on conclusions that are drawn from second-hand reports of a database's health.
+//!
+//! A missing report must not count as an unhealthy database, and a report from before a restart
+//! must not count as evidence for the restarted database.
 
 use super::losses::Word;
 
-/// A leader fails an updated node for ill health; this is what it heard of its database.
+/// Checks that a leader that fails an updated node as unhealthy has a current report that its
+/// database is not serving.
 pub fn fell_ill(word: &Word) -> Result<(), String> {
     match word.lost_for_ms {
         Some(_) => Ok(()),
         None => Err(format!(
-            "called ill, though nobody says so; last called healthy {} ms ago",
+            "failed as unhealthy without an unhealthy report; last reported healthy {} ms ago",
             word.healthy_ago_ms
         )),
     }
 }
 
-/// A host takes its peers' word for it that its database is back.
+/// Checks that a host counts its database as rejoined only if its peers saw the database after it
+/// was stopped.
 pub fn seen_again(stopped_ms: u64, heard_ms: u64) -> Result<(), String> {
     if heard_ms > stopped_ms {
         return Ok(());
     }
     Err(format!(
-        "taken for seen by its peers, who last heard it {} ms before it was stopped",
+        "counted as rejoined, but its peers last saw it {} ms before it was stopped",
         stopped_ms - heard_ms
     ))
 }

@@ -1,4 +1,6 @@
-//! While somebody's hold stands no node is taken, but to lead it back. A hold ends by its time, or by a word.
+//! Checks on holds, with which an operator blocks all updates for a time.
+//!
+//! While a hold is active, only rollbacks get grants. A hold ends when it expires or is released.
 
 use aegis_updates::machine::held;
 
@@ -10,11 +12,12 @@ pub fn judge(step: &Step<'_>, orders: &Orders) -> Result<(), String> {
         return Ok(());
     };
     standing(orders, step.after.head.clock.wall_ms).map_or(Ok(()), |by| {
-        Err(format!("{} is taken while {by} holds rolls", grant.node))
+        Err(format!("{} was granted during a hold by {by}", grant.node))
     })
 }
 
-/// With the orders of this entry too: the cluster is held as long as it was told, and no longer.
+/// Checks that the state has an active hold exactly when the accepted commands require one.
+/// `history` must include this entry.
 pub fn last_as_told(step: &Step<'_>, orders: &Orders) -> Result<(), String> {
     let wall_ms = step.after.head.clock.wall_ms;
     match (standing(orders, wall_ms), held::holds(step.after).next()) {
@@ -24,7 +27,7 @@ pub fn last_as_told(step: &Step<'_>, orders: &Orders) -> Result<(), String> {
     }
 }
 
-/// Whose hold stands.
+/// Returns the owner of a hold that is active at `wall_ms`, if there is one.
 pub fn standing(orders: &Orders, wall_ms: u64) -> Option<&String> {
     let mut holds = orders.holds.iter();
     holds.find_map(|(by, until_ms)| (wall_ms < *until_ms).then_some(by))

@@ -1,76 +1,92 @@
-//! What a host does by itself between two words of the log (SPEC §4, §6): it acts soon after it asked, stops a database
-//! once what is to run lies there, lets an updated node prove itself, and leaves one that it puts back as it was.
+//! Checks on the steps that a host takes on its own between log entries.
+//!
+//! A host must use a permit before its lease expires, verify a download before using it (I6),
+//! install the new binary before it stops the database, and soak an updated node. If it abandons an
+//! update, it must leave the node unchanged.
 
 use aegis_updates::base::digest::Digest;
 use aegis_updates::base::duration::Millis;
 use aegis_updates::base::limits::{LOOK_AGE_MAX, PERMIT_LEASE};
 
-/// It renames on a permit that it asked for `age_ms` ago.
+/// Checks that a host swaps the binary within the lease of its permit, which it requested `age_ms`
+/// ago.
 pub fn asked_lately(age_ms: u64) -> Result<(), String> {
     if age_ms <= PERMIT_LEASE.0 {
         return Ok(());
     }
-    Err(format!("renames {age_ms} ms after it asked for leave"))
+    Err(format!(
+        "swaps its binary {age_ms} ms after requesting the permit"
+    ))
 }
 
-/// It drains a node that is taken back because it was sick. `looked`: how long ago it saw so itself.
+/// Checks that a host that is rolled back for being unhealthy confirms this with a recent probe
+/// before it drains. `probe_age_ms` is the age of its newest probe, or `None` if that did not show
+/// an unhealthy database.
 pub fn still_sick(looked: Option<u64>) -> Result<(), String> {
     match looked {
         Some(age_ms) if age_ms <= LOOK_AGE_MAX.0 => Ok(()),
-        Some(age_ms) => Err(format!("drains a sick node on a look of {age_ms} ms ago")),
-        None => Err("drains a node as sick that it saw healed".to_owned()),
+        Some(age_ms) => Err(format!(
+            "drains an unhealthy node based on a probe from {age_ms} ms ago"
+        )),
+        None => Err("drains a node as unhealthy after seeing it recover".to_owned()),
     }
 }
 
-/// It keeps a node drained, and has been able to know for `overdue_ms` that the time for that is over.
+/// Checks that a host ends a timed drain promptly. `overdue_ms` is how long the host has been able
+/// to know that the drain expired.
 pub fn drain_ends(overdue_ms: u64) -> Result<(), String> {
-    // A few laps of its daemon.
+    // Allows for a few iterations of the daemon's loop.
     if overdue_ms <= 2_000 {
         return Ok(());
     }
-    Err(format!("is drained {overdue_ms} ms after its time"))
+    Err(format!(
+        "is still drained {overdue_ms} ms after the drain expired"
+    ))
 }
 
-/// I6: it goes on to nothing that did not arrive as what was asked for.
+/// I6: checks that a host prepares a download for installation only if it has the requested digest.
 pub fn verified(is_sound: bool, wanted: Digest) -> Result<(), String> {
     if is_sound {
         return Ok(());
     }
     Err(format!(
-        "prepares {}, and something else arrived",
+        "prepares {}, but the download has another digest",
         wanted.short()
     ))
 }
 
-/// It stops a database whose place `wanted` is to take.
+/// Checks that `wanted` is already at the install path when a host stops its database for the
+/// restart.
 pub fn lies_there(installed: Option<Digest>, wanted: Digest) -> Result<(), String> {
     if installed == Some(wanted) {
         return Ok(());
     }
     Err(format!(
-        "stops its database for {}, and {} is installed",
+        "stops its database to run {}, but {} is installed",
         wanted.short(),
         told(installed)
     ))
 }
 
-/// It calls a node updated that has had clients for `served_ms`.
+/// Checks that a node was back in rotation for the whole soak period before its host reports it as
+/// updated.
 pub fn proved(served_ms: u64, soak: Millis) -> Result<(), String> {
     if served_ms >= soak.0 {
         return Ok(());
     }
     Err(format!(
-        "called updated {served_ms} ms after its clients came back, and not after {soak}"
+        "reported as updated {served_ms} ms after returning to rotation, but the soak period is {soak}"
     ))
 }
 
-/// It says that a node was put back: its next start would bring `installed`.
+/// Checks that a host that reports an abandoned update still has the running binary installed.
+/// Otherwise its next restart would switch binaries.
 pub fn as_it_was(installed: Option<Digest>, runs: Option<Digest>) -> Result<(), String> {
     if runs.is_none() || installed == runs {
         return Ok(());
     }
     Err(format!(
-        "put back, and yet it runs {} and would start {}",
+        "reported as unchanged, but runs {} and would start {}",
         told(runs),
         told(installed)
     ))

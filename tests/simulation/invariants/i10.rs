@@ -1,5 +1,5 @@
-//! I10: a final plan says which nodes run what. `Completed` only if the last health of each node carried the
-//! plan's version; `RolledBack` only if none is left on the new binary.
+//! I10: a plan's final status is accurate. `Completed` requires that every node last reported the
+//! plan's version, and `RolledBack` that no node remains on the new binary.
 
 use aegis_updates::agent::machine::Ledger;
 use aegis_updates::base::digest::Digest;
@@ -13,7 +13,7 @@ use crate::oracle::Step;
 use crate::world::World;
 use aegis_updates_testbed::rules::ended::ended_truly;
 
-/// What the log itself says at the entry that ended a plan.
+/// Checks the entry's plan status changes and rollbacks against the cluster state.
 pub fn judge_state(step: &Step<'_>) -> Result<(), String> {
     for record in step.facts {
         went_back_there(step, &record.fact)?;
@@ -26,7 +26,8 @@ pub fn judge_state(step: &Step<'_>) -> Result<(), String> {
     Ok(())
 }
 
-/// A node goes back to what it had said before its drain permit of the plan, however often it was tried since.
+/// Checks that a node rolls back to the target that it had reported before its drain permit in this
+/// plan, however often it was retried since.
 fn went_back_there(step: &Step<'_>, fact: &Fact) -> Result<(), String> {
     let (plan, name, what, goes_to) = match fact {
         Fact::Granted {
@@ -38,15 +39,20 @@ fn went_back_there(step: &Step<'_>, fact: &Fact) -> Result<(), String> {
                 .get(node)
                 .and_then(|node| node.intent.as_ref());
             let wanted = intent.and_then(|intent| intent.goal.wants());
-            (plan, node, "is taken", wanted.map(|binary| binary.digest))
+            (
+                plan,
+                node,
+                "is granted to roll",
+                wanted.map(|binary| binary.digest),
+            )
         }
         Fact::NodeStatus { plan, node, to, .. } if to == "RolledBack" => {
             let runs = step.after.nodes.get(node).map(|node| node.database.digest);
-            (plan, node, "went", runs.flatten())
+            (plan, node, "rolled", runs.flatten())
         }
         _ => return Ok(()),
     };
-    // A plan of kind rollback leads where another plan went from.
+    // A separate rollback plan restores the previous binary of another plan.
     let leads_back = |plan: &Plan| plan.kind == Kind::Rollback;
     if step.after.plans.get(plan).is_some_and(leads_back) {
         return Ok(());
@@ -57,13 +63,14 @@ fn went_back_there(step: &Step<'_>, fact: &Fact) -> Result<(), String> {
     }
     let short = |digest: Option<&Digest>| digest.map(Digest::short);
     Err(format!(
-        "{name} {what} back to {:?}, it went from {:?}",
+        "{name} {what} back to {:?}, but previously ran {:?}",
         short(goes_to.as_ref()),
         short(from)
     ))
 }
 
-/// What the hosts really run when a plan has just ended.
+/// Checks a plan that has just ended against what the model hosts really run, and reports a
+/// violation to the oracle.
 pub fn judge(world: &mut World, ended: PlanId) {
     let found = world.oracle.state.plans.get(&ended).and_then(|plan| {
         plan.nodes.keys().find_map(|name| {
@@ -88,18 +95,23 @@ pub fn judge(world: &mut World, ended: PlanId) {
     }
 }
 
-/// What it did without quorum the log does not show yet: the host says it when it can.
+/// Returns whether the host acted without a quorum and has not reported it yet. The plan's status
+/// cannot reflect such an action.
 fn acted_unheard(ledger: &Ledger) -> bool {
     let says_so =
         |said: &Observation| matches!(said.report, Report::Noticed(Notice::ActedIsolated { .. }));
     ledger.alone.is_some() || ledger.outbox.iter().any(says_so)
 }
 
+/// The true state of a model host: the installed binary and the version that its running database
+/// reports.
 pub struct Runs {
     pub installed: Option<Digest>,
     pub says: Option<String>,
 }
 
+/// Checks that a node of a `Completed` plan has the target binary installed, and reports the target
+/// version if it is running.
 pub fn really(
     plan: &Plan,
     name: &str,
@@ -118,7 +130,7 @@ pub fn really(
     }
     if runs.says.as_ref().is_some_and(|says| says != version) {
         return Err(format!(
-            "{} is Completed at {version}, {name} says {:?}",
+            "{} is Completed at {version}, but {name} reports {:?}",
             plan.id, runs.says
         ));
     }

@@ -1,5 +1,6 @@
-//! I11: after the faults stop, every plan reaches a final or operator-wait status within the bound of its
-//! deadlines, no node is left drained, and no rollback runs into its deadline while its hosts are there.
+//! I11: once faults stop, every plan ends or waits for an operator within its deadlines, and no
+//! healthy node stays drained. A rollback must not reach its deadline while all hosts are
+//! available.
 
 use aegis_updates::decision::waiting::Wait;
 use aegis_updates::fleet::node::Node;
@@ -16,7 +17,8 @@ use crate::world::World;
 use crate::world::host::Process;
 use crate::world::member::Member;
 
-/// What does not rest, if anything.
+/// Describes a plan that is still running or a node that is still out of rotation. Returns `None`
+/// if the cluster has converged.
 pub fn unrest(world: &World) -> Option<String> {
     let moving = world.oracle.state.plans.values().find_map(moves);
     if moving.is_some() {
@@ -29,6 +31,7 @@ pub fn unrest(world: &World) -> Option<String> {
         .find_map(|member| left_out(member, world.now))
 }
 
+/// Describes the plan if it has neither ended nor stopped to wait for an operator.
 pub fn moves(plan: &Plan) -> Option<String> {
     match plan.status {
         Status::InProgress | Status::RollingBack => Some(format!("{} is {}", plan.id, plan.status)),
@@ -37,14 +40,15 @@ pub fn moves(plan: &Plan) -> Option<String> {
     }
 }
 
-/// A host that is there, whose database is healthy, and that still keeps traffic away.
+/// Describes the host if its database is healthy but out of rotation without a valid reason.
 pub fn left_out(member: &Member, now_ms: u64) -> Option<String> {
     let host = &member.host;
-    // What failed in a hard fork may be the only one on its release: a person says what becomes of it.
+    // A node that failed in a hard fork may be the only one on its release, so it stays out of
+    // rotation until an operator decides.
     let work = member.agent.disk.work.as_ref();
     let is_apart = work.is_some_and(|work| work.intent.hard_fork && work.acted);
     let kept_away = (host.drained || !host.ready) && !is_apart;
-    // One that falls ill again and again is not trusted with traffic until it has served for a while.
+    // A flapping database gets no traffic until it has been healthy for a while.
     let flaps = host.process.as_ref().is_some_and(Process::flaps) || member.crash_restarts > 1;
     (kept_away && host.is_healthy(now_ms) && !flaps).then(|| {
         format!(
@@ -54,7 +58,7 @@ pub fn left_out(member: &Member, now_ms: u64) -> Option<String> {
     })
 }
 
-/// A node that the plan has skipped holds a slot still, or does not serve.
+/// Returns whether a node that the plan skipped still holds a slot or is unhealthy.
 pub fn skipped_is_out(state: &State, plan: &Plan) -> bool {
     let skipped = |name| {
         let node = plan.nodes.get(name);
@@ -65,7 +69,8 @@ pub fn skipped_is_out(state: &State, plan: &Plan) -> bool {
     out.any(|node| skipped(&node.name))
 }
 
-/// A rollback that ran into its deadline in the quiet phase, though every host was there.
+/// Checks that a plan did not end at `rollback_deadline` while there were no faults and every host
+/// was available.
 pub fn overdue(detail: &str, hosts_all_there: bool) -> Result<(), String> {
     if hosts_all_there && detail.contains("rollback_deadline passed") {
         return Err(format!(
@@ -75,8 +80,8 @@ pub fn overdue(detail: &str, hosts_all_there: bool) -> Result<(), String> {
     Ok(())
 }
 
-/// An unhealthy node goes back without waiting for a slot (SPEC §6): neither its leader nor the log may ask for
-/// one.
+/// Checks that the state machine does not reject the rollback of an unhealthy node for lack of a
+/// slot. Waiting for a slot could keep the node down indefinitely.
 pub fn refused_a_slot(step: &Step<'_>) -> Result<(), String> {
     let (Command::Grant(grant), Err(Refusal::GateShut { blocked })) = (step.command, step.result)
     else {
@@ -86,7 +91,7 @@ pub fn refused_a_slot(step: &Step<'_>) -> Result<(), String> {
     wants_a_slot(grant.node.as_str(), marked && blocked.gate == Gate::Slot)
 }
 
-/// What a leader waits for, against what it saw.
+/// Checks that the leader does not wait for a slot to roll back a node that it sees as unhealthy.
 pub fn waits_for_a_slot(state: &State, view: &ClusterView, waits: &[Wait]) -> Result<(), String> {
     let code = format!("gate_{}", Gate::Slot);
     let back = state
@@ -106,13 +111,13 @@ pub fn waits_for_a_slot(state: &State, view: &ClusterView, waits: &[Wait]) -> Re
 fn wants_a_slot(name: &str, so: bool) -> Result<(), String> {
     if so {
         return Err(format!(
-            "{name} is unhealthy, and its way back waits for a slot"
+            "{name} is unhealthy, but its rollback waits for a slot"
         ));
     }
     Ok(())
 }
 
-/// What the plan waited for at the leader's last lap.
+/// Formats what the leader was waiting for at its last decision, for failure messages.
 pub fn waits(world: &World) -> String {
     let waits: Vec<String> = world
         .waits

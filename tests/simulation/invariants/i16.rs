@@ -1,6 +1,9 @@
-//! I16: an update begins with the approvals that are asked for: distinct, of this very revision, by others than whoever
-//! made it, whose tokens are good. In a scope with participants each of them must approve, and nobody else can. An
-//! administrator is replaced by more than half of the approvers, not counting those whom she brought in.
+//! I16: an update starts only with the required approvals. They must come from distinct keys and
+//! valid tokens, be for the plan's exact revision, and exclude the plan's author.
+//!
+//! If the plan touches a scope (a group of nodes) that names approvers, each of them must approve
+//! and no one else can. Replacing an administrator needs signatures from more than half of the
+//! approvers, not counting those whose tokens that administrator created.
 
 use std::collections::BTreeSet;
 
@@ -26,8 +29,9 @@ pub fn judge(step: &Step<'_>, orders: &Orders) -> Result<(), String> {
     }
 }
 
+/// Checks that a plan that starts at `wall_ms` has all the approvals that it needs.
 pub fn approved(orders: &Orders, plan: &Plan, wall_ms: u64) -> Result<(), String> {
-    // What brings no release has nothing to approve.
+    // Only a plan that installs a release needs approval.
     if !plan.is_update() {
         return Ok(());
     }
@@ -52,17 +56,22 @@ pub fn approved(orders: &Orders, plan: &Plan, wall_ms: u64) -> Result<(), String
     })
 }
 
+/// Checks that the token `by` is allowed to approve the plan.
 pub fn may_approve(orders: &Orders, plan: &Plan, by: &String) -> Result<(), String> {
     let participants = participants(orders, plan);
     if orders.makers.get(&plan.id) == Some(by) {
-        return Err(format!("{by} made {}, and approves it", plan.id));
+        return Err(format!("{by} approved {}, but is its author", plan.id));
     }
     match participants.is_empty() || participants.contains(by) {
         true => Ok(()),
-        false => Err(format!("{by} is an outsider, and approves {}", plan.id)),
+        false => Err(format!(
+            "{by} approved {}, but is not an approver of its scopes",
+            plan.id
+        )),
     }
 }
 
+/// Returns the approvers of every scope that shares a node with the plan.
 fn participants<'a>(orders: &'a Orders, plan: &Plan) -> BTreeSet<&'a String> {
     let is_asked = |name| plan.asked_nodes.as_ref().is_none_or(|of| of.contains(name));
     let scopes = orders.scopes.values();
@@ -70,6 +79,8 @@ fn participants<'a>(orders: &'a Orders, plan: &Plan) -> BTreeSet<&'a String> {
     touched.flat_map(|scope| &scope.approvers).collect()
 }
 
+/// Checks that a majority of the eligible approvers signed the replacement of an administrator.
+/// Revocations by that administrator are ignored.
 fn replaced(step: &Step<'_>, orders: &Orders, replace: &ReplaceAdmin) -> Result<(), String> {
     let old = &replace.old;
     let has_a_say = orders.tokens.iter().filter(|(id, holder)| {

@@ -1,6 +1,8 @@
-//! I17: what is known never goes back: neither the versions of the release repository's metadata, nor a revocation, nor
-//! the epoch from which on a cached value is served.
-//! Only an administrator who trusts a repository anew begins anew. That no permit brings such a release, `permits` sees.
+//! I17: the versions of the release repository's metadata, revocations and minimum cache epochs
+//! never regress.
+//!
+//! The only exception is `TrustRepository`, with which an administrator starts over with a
+//! repository. `permits` checks that no permit is accepted for a revoked release.
 
 use aegis_updates::machine::commands::Command;
 use aegis_updates::machine::state::State;
@@ -28,7 +30,7 @@ pub fn followed(before: &State, after: &State) -> Result<(), String> {
     let mut floors = before.floors.values();
     if let Some(floor) = floors.find(|floor| after.cache_floor(&floor.key) < floor.epoch) {
         return Err(format!(
-            "{} is served from before {}",
+            "the minimum cache epoch of {} fell below {}",
             floor.key, floor.epoch
         ));
     }
@@ -38,6 +40,9 @@ pub fn followed(before: &State, after: &State) -> Result<(), String> {
         .filter(|known| known.is_revoked());
     match revoked.find(|known| after.quarantine.get(&known.sha256) != Some(*known)) {
         None => Ok(()),
-        Some(known) => Err(format!("{} was revoked, and may run again", known.version)),
+        Some(known) => Err(format!(
+            "the revocation of {} was removed or changed",
+            known.version
+        )),
     }
 }

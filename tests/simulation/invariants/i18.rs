@@ -1,25 +1,29 @@
-//! I18, as far as a model host has clients: none is sent to a database that a plan takes away, and what they saw
-//! acknowledged is given up by a person alone. That the death of daemons changes nothing for traffic is built into the
-//! model; the daemons' rounds judge it.
+//! The parts of I18 that apply to model hosts: no client is routed to a database that a plan takes
+//! down, and acknowledged writes are lost only at an operator's request.
+//!
+//! In the model, traffic never depends on the daemons, so only the daemon tests can check that
+//! killing them is harmless.
 
 use aegis_updates::base::duration::Millis;
 
-/// A healthy database is drained or stopped. A balancer goes on sending for `grace` after it was last ready.
+/// Checks that a healthy database is drained or stopped only after it has been unready for `grace`.
+/// A load balancer keeps routing to it for that long.
 pub fn nobody_is_sent(ready_ago_ms: u64, grace: Millis) -> Result<(), String> {
     match ready_ago_ms >= grace.0 {
         true => Ok(()),
         false => Err(format!(
-            "its database is taken from its clients {ready_ago_ms} ms after it was ready"
+            "its database was taken down only {ready_ago_ms} ms after it was last ready"
         )),
     }
 }
 
-/// Older data are put in the place of those with `lost` more writes.
+/// Checks that restoring older data, which discards `lost` acknowledged writes, was requested by an
+/// operator.
 pub fn writes_stay(lost: u64, is_asked_for: bool) -> Result<(), String> {
     match lost == 0 || is_asked_for {
         true => Ok(()),
         false => Err(format!(
-            "{lost} acknowledged writes are lost, and nobody asked for the way back"
+            "{lost} acknowledged writes were lost, but no operator requested the rollback"
         )),
     }
 }

@@ -1,4 +1,8 @@
-//! I19: while a snapshot's fence is up nothing that it is taken of is changed, and it comes down in time whoever is silent.
+//! I19: no fenced write takes effect during a state snapshot, and the write fence is lifted in time
+//! even if members are unreachable.
+//!
+//! The write fence blocks changes to the operator-managed state while the members compute and sign
+//! its digest.
 
 use aegis_updates::base::limits::RUN_STEP_MAX;
 use aegis_updates::machine::commands::{Apply as _, Class};
@@ -8,10 +12,12 @@ use aegis_updates::snapshots::Status;
 use super::orders::Orders;
 use crate::oracle::Step;
 
-/// Entries that are refused move the clock, and nothing else.
+/// How long a fence may outlive its deadline. Rejected entries advance the clock without lifting
+/// the fence.
 const LATE_MAX_MS: u64 = 3 * RUN_STEP_MAX.0;
 
-/// With the orders of this entry too: a snapshot that somebody gave up has no fence, and is never taken.
+/// Checks that an aborted state snapshot stays aborted, so it has no fence and never completes.
+/// `history` must include this entry.
 pub fn stays_aborted(step: &Step<'_>, orders: &Orders) -> Result<(), String> {
     let mut aborted = orders
         .aborted
@@ -19,10 +25,14 @@ pub fn stays_aborted(step: &Step<'_>, orders: &Orders) -> Result<(), String> {
         .filter_map(|id| step.after.snapshots.get(id));
     let goes_on = aborted.find(|known| !matches!(known.status, Status::Aborted { .. }));
     goes_on.map_or(Ok(()), |known| {
-        Err(format!("{} was given up, and goes on", known.id))
+        Err(format!(
+            "{} was aborted, but is not marked as aborted",
+            known.id
+        ))
     })
 }
 
+/// Checks that the entry is not a fenced write, and that the fence has not outlived its deadline.
 pub fn judge(step: &Step<'_>) -> Result<(), String> {
     let Some(snapshot) = fence(step.after) else {
         return Ok(());
@@ -44,6 +54,9 @@ pub fn judge(step: &Step<'_>) -> Result<(), String> {
     }
     match step.after.run_ms() <= until_run_ms + LATE_MAX_MS {
         true => Ok(()),
-        false => Err(format!("the fence of {} stays up", snapshot.id)),
+        false => Err(format!(
+            "the fence of {} was not lifted in time",
+            snapshot.id
+        )),
     }
 }

@@ -1,13 +1,15 @@
-//! I20: no cached value below its floor is served, and a database is not stopped before the other members know what
-//! was invalidated. A member is judged by the entries that it has applied: that a read waits for the newest is no part of
-//! the pure floors.
+//! I20: no member serves a cached value from before its key's minimum cache epoch, and a database
+//! is not stopped before the other members have applied pending invalidations.
+//!
+//! Each member is checked against the entries that it has applied. A real read also waits for the
+//! newest entry, but that code is outside the layers that the simulation runs.
 
 use aegis_updates::base::ids::NodeName;
 use aegis_updates::base::limits::CACHE_BARRIER_MAX;
 
 use super::orders::Orders;
 
-/// A member that has applied so many entries serves a value of this epoch.
+/// Checks that a value that a member serves was not invalidated by any entry up to index `applied`.
 pub fn served(orders: &Orders, applied: u64, key: &str, epoch: u64) -> Result<(), String> {
     let mut known = orders.invalidations.range(..=applied);
     let ended = known.find(|(_, said)| {
@@ -15,14 +17,17 @@ pub fn served(orders: &Orders, applied: u64, key: &str, epoch: u64) -> Result<()
     });
     ended.map_or(Ok(()), |(index, said)| {
         Err(format!(
-            "serves {key} of epoch {epoch}, and entry {index} raised its floor to {}",
+            "serves {key} from epoch {epoch}, but entry {index} raised its minimum epoch to {}",
             said.epoch
         ))
     })
 }
 
-/// A restart permit is appended that was asked for at entry `asked_at`. `heard`: the other hosts that its leader hears,
-/// and how far each has truly applied.
+/// Checks that the leader appends a restart permit only after every reachable host has applied the
+/// invalidations up to `requested_at`, the log index at which the permit was requested. The leader
+/// may stop waiting after `CACHE_BARRIER_MAX`.
+///
+/// `reachable` lists the other hosts that the leader can reach, each with its true applied index.
 pub fn barrier(
     orders: &Orders,
     asked_at: u64,

@@ -1,5 +1,8 @@
-//! I21: rollback stays possible until the point of no return, and is refused up front where it is not: a plan that
-//! would take a node to an older version is not created and not executed unless it says so.
+//! I21: a rollback is possible until a plan's point of no return, and is rejected before it starts
+//! after that point.
+//!
+//! This file also checks that a plan that would downgrade a node is neither created nor executed
+//! without `allow_downgrade`.
 
 use std::collections::BTreeSet;
 
@@ -31,14 +34,18 @@ pub fn judge(step: &Step<'_>, orders: &Orders) -> Result<(), String> {
             let plan = &step.after.plans[plan];
             match plan.is_irreversible() && orders.crossed.contains(&plan.id) {
                 true => Ok(()),
-                false => Err(format!("{} could go back, and is refused", plan.id)),
+                false => Err(format!(
+                    "the rollback of {} was rejected before its point of no return",
+                    plan.id
+                )),
             }
         }
         _ => Ok(()),
     }
 }
 
-/// The backups that a plan asks for are there before it takes a node.
+/// Checks that a plan with `--snapshot` gets no grant until its state snapshot and database backups
+/// are complete, unless an operator overrode that check.
 fn granted(state: &State, grant: &Grant) -> Result<(), String> {
     let Some(plan) = state
         .plans
@@ -56,14 +63,14 @@ fn granted(state: &State, grant: &Grant) -> Result<(), String> {
         && !plan.snapshot.is_some_and(is_taken)
     {
         return Err(format!(
-            "{} takes {} before its backups",
+            "{} updates {} before its backups are complete",
             plan.id, grant.node
         ));
     }
     Ok(())
 }
 
-/// No node goes to an older version without permission.
+/// Checks that the plan moves no node to an older version, unless it allows downgrades.
 fn older(state: &State, id: PlanId) -> Result<(), String> {
     let Some(plan) = state.plans.get(&id) else {
         return Ok(());
@@ -84,7 +91,7 @@ fn older(state: &State, id: PlanId) -> Result<(), String> {
         let runs = runs.and_then(|version| version.parse::<semver::Version>().ok());
         if let Some(runs) = runs.filter(|runs| asked && *runs > release.version) {
             return Err(format!(
-                "{id} takes {name} from {runs} to {} and does not say that it may",
+                "{id} downgrades {name} from {runs} to {} without allow_downgrade",
                 release.version
             ));
         }
@@ -92,7 +99,8 @@ fn older(state: &State, id: PlanId) -> Result<(), String> {
     Ok(())
 }
 
-/// A rollback was refused, and a node runs what the plan put there.
+/// Checks a `NothingToRollBack` rejection: none of the selected nodes may be running a binary that
+/// the plan installed.
 fn left(state: &State, plan: &Plan, only: Option<&BTreeSet<NodeName>>) -> Result<(), String> {
     let left = plan.nodes.iter().find(|(name, progress)| {
         let asked = only.is_none_or(|only| only.contains(*name));
@@ -106,24 +114,29 @@ fn left(state: &State, plan: &Plan, only: Option<&BTreeSet<NodeName>>) -> Result
     });
     left.map_or(Ok(()), |(name, _)| {
         Err(format!(
-            "nothing of {} to roll back, they say; {name} runs its binary",
+            "{} reportedly has nothing to roll back, but {name} runs its binary",
             plan.id
         ))
     })
 }
 
-/// A host renames the new file over the old one: what it would go back to lies on it.
+/// Checks that a host has saved its rollback target when it swaps the binary.
 pub fn can_go_back(backups: &BTreeSet<Digest>, target: Digest) -> Result<(), String> {
     if backups.contains(&target) {
         return Ok(());
     }
-    Err(format!("{} is not kept to go back to", target.short()))
+    Err(format!(
+        "the rollback target {} was not saved",
+        target.short()
+    ))
 }
 
-/// A host installs a program that reads data up to one form. Nobody has a copy of its data in an older one.
+/// Checks that a binary that a host installs can read the host's data. `max_format` is the newest
+/// data format that the binary supports. Once the data has a newer format, it cannot be converted
+/// back.
 pub fn can_read(reads: u8, data: u8) -> Result<(), String> {
     match reads >= data {
         true => Ok(()),
-        false => Err("it goes back past the point of no return".to_owned()),
+        false => Err("rolls back after the point of no return".to_owned()),
     }
 }

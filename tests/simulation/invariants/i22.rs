@@ -1,5 +1,8 @@
-//! I22: no permit is accepted without quorum; a change of leader, a clock jump or an outage up to the grace rolls
-//! back, fails and repeats nothing.
+//! I22: no permit is accepted without a quorum. A leader change, a clock jump or an outage within
+//! the grace period causes no rollback, failure or repeated step.
+//!
+//! The cluster measures time with two replicated clocks, run time and wall time. These checks
+//! compare its decisions with the true time of the simulation.
 
 use aegis_updates::base::limits::{QUORUM_ACK_AGE_MAX, RECONNECT_GRACE, TICK_INTERVAL};
 use aegis_updates::journal::fact::Fact;
@@ -7,19 +10,22 @@ use aegis_updates::machine::commands::{Command, FailNode};
 
 use crate::oracle::Step;
 
-/// What the clocks of a real group may differ by between append and commit.
+/// The tolerance for clock differences between the append and the commit of an entry.
 const SLACK_MS: u64 = 100;
 
-/// A leader appended a permit; a majority had answered it this long ago.
+/// Checks that a leader that appends a permit was recently acknowledged by a majority. `age_ms` is
+/// the age of that acknowledgement.
 pub fn quorum_behind(age_ms: u64) -> Result<(), String> {
     if age_ms <= QUORUM_ACK_AGE_MAX.0 {
         return Ok(());
     }
     Err(format!(
-        "a permit was appended {age_ms} ms after a majority last answered"
+        "a permit was appended {age_ms} ms after the last acknowledgement by a majority"
     ))
 }
 
+/// Checks that each quorum loss or missed deadline in the entry really happened, and that neither
+/// replicated clock runs ahead.
 pub fn judge(step: &Step<'_>) -> Result<(), String> {
     for record in step.facts {
         match &record.fact {
@@ -35,7 +41,8 @@ pub fn judge(step: &Step<'_>) -> Result<(), String> {
                     .plans
                     .get(plan)
                     .map_or(0, |plan| plan.strategy.progress_deadline.0);
-                // The entry itself has just moved it, so a fresh time is the pause's own.
+                // If the progress time is the current time, this entry reset it by pausing the
+                // plan.
                 if since_ms != step.now_ms && step.now_ms - since_ms + SLACK_MS < allowed {
                     return Err(format!(
                         "progress_deadline after {} ms",
@@ -51,7 +58,8 @@ pub fn judge(step: &Step<'_>) -> Result<(), String> {
     run_is_slow(step)
 }
 
-/// Quorum loss by the log: the real time without a commit, or without a quorum, was longer than the grace.
+/// Checks a reported loss of the voters' quorum: the true time without a commit, or without a
+/// quorum, must exceed the grace period.
 fn gap_was_real(step: &Step<'_>) -> Result<(), String> {
     let grace = step
         .after
@@ -61,7 +69,8 @@ fn gap_was_real(step: &Step<'_>) -> Result<(), String> {
         .map_or(0, |cluster| cluster.settings.quorum_loss_grace_ms);
     let idle = step.now_ms - step.times.appended_ms;
     let times = step.times;
-    // A tick that was late and then slow is one outage by its leader's reckoning, though something else came between.
+    // The leader counts a tick that was appended late and then committed slowly as one outage, even
+    // if another entry was committed in between.
     let late_and_slow = times.silence.0 + times.tick_ms() + TICK_INTERVAL.0;
     let real = [idle, late_and_slow, times.gap_ms, times.silence.0];
     if real.into_iter().any(|real_ms| real_ms + SLACK_MS > grace) {
@@ -69,12 +78,12 @@ fn gap_was_real(step: &Step<'_>) -> Result<(), String> {
     }
     let [_, late_and_slow, gap, silence] = real;
     Err(format!(
-        "quorum called lost {idle} ms after the newest entry, the grace is {grace} ms; \
-         late and slow {late_and_slow} ms, gap {gap} ms, silence {silence} ms"
+        "quorum reported lost {idle} ms after the newest entry, with a grace period of {grace} ms; \
+         late and slow tick {late_and_slow} ms, no quorum for {gap} ms, no commit for {silence} ms"
     ))
 }
 
-/// A host called late had at least the time in which it may reconnect.
+/// Checks that a host that is failed for a timeout had at least `RECONNECT_GRACE` to respond.
 fn late_was_late(step: &Step<'_>) -> Result<(), String> {
     let (
         Command::FailNode(FailNode {
@@ -95,10 +104,13 @@ fn late_was_late(step: &Step<'_>) -> Result<(), String> {
     {
         return Ok(());
     }
-    Err(format!("{node} was called late after {had} ms"))
+    Err(format!(
+        "{node} was failed for a timeout after only {had} ms"
+    ))
 }
 
-/// The replicated wall time is never ahead of what the clocks of a majority have reached.
+/// Checks that the replicated wall time is not ahead of `bound_ms`, the latest time that the clocks
+/// of a majority have reached.
 pub fn wall_is_a_majoritys(wall_ms: u64, bound_ms: u64) -> Result<(), String> {
     if wall_ms <= bound_ms {
         return Ok(());
@@ -109,7 +121,8 @@ pub fn wall_is_a_majoritys(wall_ms: u64, bound_ms: u64) -> Result<(), String> {
     ))
 }
 
-/// `run` never outruns real time, whatever the wall clocks did.
+/// Checks that the replicated run time is not ahead of the true time, even after wall clocks have
+/// jumped.
 fn run_is_slow(step: &Step<'_>) -> Result<(), String> {
     let run_ms = step.after.head.clock.run_ms;
     if run_ms <= step.now_ms + SLACK_MS {

@@ -1,6 +1,9 @@
-//! I23, as far as the log judges it: a command of somebody who may not give it is refused, what is refused changes
-//! nothing, and no secret gets into state, facts or refusals. Which role a request needs is judged at the door, and logs
-//! and metrics are no part of the pure floors: `tests/doors` and the daemons' tests see to those.
+//! The parts of I23 that the state machine enforces: a command from the wrong proposer is rejected,
+//! a rejected command changes nothing, and no secret appears in the state, the journal or a
+//! rejection.
+//!
+//! Route roles, logs and metrics are outside the layers that the simulation runs. The API and
+//! daemon tests cover them.
 
 use aegis_updates::access::principal::Principal;
 use aegis_updates::base::ids::NodeName;
@@ -10,16 +13,19 @@ use aegis_updates::machine::commands::Command;
 use super::orders::Orders;
 use crate::oracle::Step;
 
-/// What people of the simulation have in their URLs that nobody else may read.
+/// The password that simulated operators put in their URLs. It must never be stored or reported.
 pub const SECRET: &str = "hunter2";
 
-/// Who alone may give a command.
+/// The only party that may propose a command.
 pub enum Owner<'a> {
     Host(&'a NodeName),
     Leader,
 }
 
-/// Said here once more, so that a command that forgets it is caught.
+/// Returns who may propose `command`, or `None` if it is not restricted to a host or the leader.
+///
+/// This deliberately duplicates the product's rule, so that a command that omits its restriction is
+/// caught.
 pub const fn owner(command: &Command) -> Option<Owner<'_>> {
     Some(match command {
         Command::Observe(said) => Owner::Host(&said.node),
@@ -46,6 +52,7 @@ pub fn judge(step: &Step<'_>, orders: &Orders) -> Result<(), String> {
     keeps_secrets(step)
 }
 
+/// Checks that the proposer of an accepted command was allowed to propose it.
 fn is_entitled(step: &Step<'_>, orders: &Orders) -> Result<(), String> {
     let state = step.after;
     let may = match (step.actor, owner(step.command)) {
@@ -63,11 +70,17 @@ fn is_entitled(step: &Step<'_>, orders: &Orders) -> Result<(), String> {
     };
     match may {
         true => Ok(()),
-        false => Err(format!("{} may not say that, and is obeyed", step.actor)),
+        false => Err(format!(
+            "{} may not propose this command, but it was accepted",
+            step.actor
+        )),
     }
 }
 
-/// Time passes with any entry, and the silence before it may tell of a loss of quorum.
+/// Checks that a rejected command changed only the clocks and the applied index.
+///
+/// Entries that record a quorum loss or an alarm are exempt, because the time that passed before
+/// any entry can reveal a quorum loss.
 fn changed_nothing(step: &Step<'_>) -> Result<(), String> {
     let mut facts = step.facts.iter();
     let tells = facts.any(|one| matches!(one.fact, Fact::QuorumLost { .. } | Fact::Alarm { .. }));
@@ -78,14 +91,14 @@ fn changed_nothing(step: &Step<'_>) -> Result<(), String> {
     (before.head.clock, before.head.applied) = (head.clock, head.applied);
     match before == *step.after {
         true => Ok(()),
-        false => Err("it is refused, and has changed the state".to_owned()),
+        false => Err("the command was rejected, but changed the state".to_owned()),
     }
 }
 
 fn keeps_secrets(step: &Step<'_>) -> Result<(), String> {
     let told = || format!("{:?} {:?}", step.result, step.facts);
     let is_told = match step.command {
-        // The state needs the hash. The journal is read by anybody.
+        // The state must store the hash, but the journal is readable with any role.
         Command::CreateToken(token) => told().contains(&format!("{:?}", token.hash)),
         Command::CreatePlan(_) | Command::ChangeSettings(_) | Command::TrustRepository(_) => {
             format!("{:?}", step.command).contains(SECRET)
@@ -94,7 +107,10 @@ fn keeps_secrets(step: &Step<'_>) -> Result<(), String> {
         _ => false,
     };
     match is_told {
-        true => Err(format!("its secret is kept or told: {}", told())),
+        true => Err(format!(
+            "the command's secret was stored or reported: {}",
+            told()
+        )),
         false => Ok(()),
     }
 }

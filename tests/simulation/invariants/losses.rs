@@ -1,5 +1,9 @@
-//! A loss of the databases' quorum (SPEC §6): one that has not lasted longer than `quorum_loss_grace` turns no plan,
-//! one that has does, and nothing is taken while it lasts. Reckoned from what the leader really heard.
+//! Checks the handling of a database quorum loss, in which too few databases are serving.
+//!
+//! The leader must report a loss if, and only if, it lasts longer than `quorum_loss_grace`, and
+//! must grant no update during one. A reported loss either pauses the plan or starts the notice
+//! period after which the plan rolls back. The checks use the health reports that the leader really
+//! received.
 
 use aegis_updates::base::numbers::majority;
 use aegis_updates::journal::fact::Fact;
@@ -9,16 +13,17 @@ use aegis_updates::plans::plan::Status;
 
 use crate::oracle::Step;
 
-/// What a leader heard of one database.
+/// What the leader knows about the health of one database.
 #[derive(Debug, Clone, Copy)]
 pub struct Word {
-    /// Since it was last called healthy, or since this leader began to listen.
+    /// The time since the last healthy report, or since this leader started to collect reports.
     pub healthy_ago_ms: u64,
-    /// The newest word, young enough to count, is that it does not serve; and for how long that was all it said.
+    /// How long all reports have shown the database as not serving. `None` if the newest report is
+    /// healthy or too old to count.
     pub lost_for_ms: Option<u64>,
 }
 
-/// What the leader decided, against what it heard.
+/// Checks the leader's decision against the health reports that it had.
 pub fn decided(state: &State, words: &[Word], decision: Option<&Command>) -> Result<(), String> {
     let plan = match decision {
         Some(Command::Grant(grant)) => state.plans.get(&grant.plan),
@@ -37,23 +42,30 @@ pub fn decided(state: &State, words: &[Word], decision: Option<&Command>) -> Res
     let now = too_few(&|word| word.lost_for_ms.is_some());
     let perhaps = too_few(&|word| word.lost_for_ms.is_some() && word.healthy_ago_ms > grace_ms);
     let surely = too_few(&|word| word.lost_for_ms.is_some_and(|lost_ms| lost_ms > grace_ms));
-    // A plan that leads back is the answer to a loss, and one that brings nothing has no part in it.
+    // Only plans that a loss would roll back need a report. A rollback is already the response to a
+    // loss, and a plan that installs nothing has nothing to undo.
     let open =
         plan.status == Status::InProgress && plan.can_turn() && plan.notice_until_run_ms.is_none();
-    let heard = || format!("{serve} must serve, the grace is {grace_ms} ms, heard: {words:?}");
+    let heard =
+        || format!("{serve} must serve, the grace period is {grace_ms} ms, reports: {words:?}");
     match decision {
-        Some(Command::LoseQuorum(_)) if !perhaps => Err(format!("quorum called lost: {}", heard())),
-        Some(Command::Grant(grant)) if now && grant.purpose == Purpose::Update => {
-            Err(format!("{} taken in a loss: {}", grant.node, heard()))
+        Some(Command::LoseQuorum(_)) if !perhaps => {
+            Err(format!("quorum loss reported too early: {}", heard()))
         }
-        // A node that nobody wants taken is put back before anything else.
+        Some(Command::Grant(grant)) if now && grant.purpose == Purpose::Update => Err(format!(
+            "{} was granted during a quorum loss: {}",
+            grant.node,
+            heard()
+        )),
+        // Reverting a node that no plan needs any longer takes priority over reporting the loss.
         Some(Command::LoseQuorum(_) | Command::RevertNode(_)) => Ok(()),
-        _ if surely && open => Err(format!("a loss was not told: {}", heard())),
+        _ if surely && open => Err(format!("a quorum loss was not reported: {}", heard())),
         _ => Ok(()),
     }
 }
 
-/// What came of it: the notice, or the pause; and after the notice the turn.
+/// Checks that a reported loss pauses the plan or starts its notice period, and that the plan rolls
+/// back when that period ends.
 pub fn judge(step: &Step<'_>) -> Result<(), String> {
     for record in step.facts {
         let Fact::QuorumLost { plan, .. } = &record.fact else {
@@ -65,13 +77,13 @@ pub fn judge(step: &Step<'_>) -> Result<(), String> {
             Status::Paused { quorum_lost, .. } => !quorum_lost,
             _ => false,
         });
-        // An operator who says in the same entry how to go on has the last word.
+        // An operator's command in the same entry takes precedence.
         let steered = matches!(
             step.command,
             Command::ResumePlan(_) | Command::CancelPlan(_) | Command::RollBackPlan(_)
         );
         if shrugged && !steered {
-            return Err(format!("quorum was lost, and {plan} takes no notice"));
+            return Err(format!("quorum was lost, but {plan} did not react"));
         }
     }
     let run_ms = step.after.head.clock.run_ms;
@@ -83,7 +95,7 @@ pub fn judge(step: &Step<'_>) -> Result<(), String> {
     });
     match (step.command, step.result, over) {
         (Command::Tick(_), Ok(_), Some(plan)) => Err(format!(
-            "the notice of {} is over, and nothing is taken back",
+            "the notice period of {} is over, but it is not rolling back",
             plan.id
         )),
         _ => Ok(()),

@@ -1,4 +1,5 @@
-//! A node whose member the log has removed, or is about to, is not taken (SPEC §2).
+//! Checks that a node gets no grant if its Raft member has been removed, or while a membership
+//! change is in progress.
 
 use aegis_updates::machine::commands::Command;
 
@@ -16,7 +17,7 @@ pub fn judge(step: &Step<'_>) -> Result<(), String> {
         return Ok(());
     }
     Err(format!(
-        "{} was taken, member {:?}; the configuration is {membership:?}",
+        "{} (member {:?}) was granted, but the membership is {membership:?}",
         grant.node,
         node.map(|node| node.member)
     ))

@@ -1,5 +1,13 @@
-//! What must always hold and only the simulation can see, one file each: it has the state before and after each entry,
-//! and the hosts as they really are. What any net can see is in the testbed's rules, which `facts` asks here.
+//! The invariant checks of the simulation, one file per property. `docs/internals/invariants.md`
+//! defines the numbered invariants (I1 to I23).
+//!
+//! These checks need what only the simulation can see: the cluster state before and after each log
+//! entry, and the true state of each model host. The oracle (the simulation's observer) calls
+//! `check` for every applied entry. The model leader and hosts call the other checks at the moment
+//! they act. A check returns `Err` with a description of the violation.
+//!
+//! Rules that need only the journal are shared with the other test suites. They are defined in the
+//! testbed crate, and `journal_rules` calls them.
 
 pub mod canaries;
 pub mod corrections;
@@ -31,7 +39,11 @@ pub mod windows;
 use crate::oracle::Step;
 use orders::Orders;
 
-/// The invariants that one applied entry can break. What it orders is taken in on the way.
+/// Checks one applied entry and records its command in `history`. Returns the name and the
+/// description of the first violated invariant.
+///
+/// The first group of checks sees the history before the entry. The second group sees the history
+/// with the entry, and compares it with the new state.
 pub fn judge(step: &Step<'_>, orders: &mut Orders) -> Option<(&'static str, String)> {
     let judged = [
         ("I10", i10::judge_state(step)),

@@ -1,5 +1,7 @@
-//! What people ordered and the log accepted, kept from the commands alone. Rules that go by it do not rest on what the
-//! machine remembers, so a machine that forgets an order is caught.
+//! An independent record of the commands that the cluster accepted, mostly from operators.
+//!
+//! Checks that use this record do not depend on what the state machine remembers, so they notice if
+//! it loses a hold, an override or an approval.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,48 +21,54 @@ use super::canaries;
 use super::previews::Picture;
 use crate::oracle::Step;
 
+/// What the accepted commands require of the cluster.
 #[derive(Debug, Clone, Default)]
 pub struct Orders {
-    /// Whose, and until which wall time.
+    /// The wall time at which each hold expires, by owner.
     pub holds: BTreeMap<String, u64>,
     pub overridden: BTreeSet<(PlanId, Gate)>,
-    /// Plans that have taken a node.
+    /// Plans that have had a grant.
     pub begun: BTreeSet<PlanId>,
-    /// Plans of which a host was permitted to restart its database, even one that has left since.
+    /// Plans that have had a restart permit, even if that node has since left the cluster.
     pub crossed: BTreeSet<PlanId>,
-    /// Plans whose canaries were all updated once, and those that somebody resumed after that.
+    /// Plans whose canary nodes have all been updated at some point.
     pub shown: BTreeSet<PlanId>,
+    /// Plans that an operator resumed after their canary nodes were updated.
     pub passed: BTreeSet<PlanId>,
-    /// When a drain ends, and the entry that said so.
+    /// The end of each drain, with the index of the entry that set it.
     pub drains: BTreeMap<PlanId, (Until, u64)>,
-    /// What somebody saw, by the digest that the preview gave for it.
+    /// What each preview showed, by the digest that it returned.
     pub previews: BTreeMap<Digest, Picture>,
     pub tokens: BTreeMap<String, Holder>,
     pub approvals_needed: usize,
     pub scopes: BTreeMap<NodeName, Scope>,
+    /// The author of each plan: the token that created it or last changed its release file.
     pub makers: BTreeMap<PlanId, String>,
-    /// What each update is to bring.
+    /// The digest of the release that each update installs.
     pub files: BTreeMap<PlanId, Digest>,
-    /// A node that takes another's name is another member.
+    /// Node labels. They are keyed by member, because a new node can reuse the name of a removed
+    /// one.
     pub labels: BTreeMap<MemberId, BTreeMap<NodeName, NodeName>>,
-    /// Plan, revision and approver.
+    /// Each approval, as its plan, revision and approver.
     pub approvals: BTreeSet<(PlanId, u64, String)>,
-    /// By their entries.
+    /// Cache invalidations, by log index.
     pub invalidations: BTreeMap<u64, InvalidateCache>,
+    /// State snapshots that an operator aborted.
     pub aborted: BTreeSet<SnapshotId>,
-    /// Plans that go back because a person said so.
+    /// Plans that roll back at an operator's request.
     pub ways_back: BTreeSet<PlanId>,
 }
 
+/// What the accepted commands say about one token.
 #[derive(Debug, Clone, Default)]
 pub struct Holder {
-    /// Who made it, or saw its newest secret.
+    /// The token that created this one or last rotated it, and has therefore seen its secret.
     pub made_by: String,
     pub hash: Option<Digest>,
     pub key: Option<Base64>,
     pub until_wall_ms: u64,
     pub revoked_by: Option<String>,
-    /// A replaced administrator, or somebody whom that one had brought in.
+    /// Whether this token belongs to a replaced administrator, or was issued by one.
     pub is_out: bool,
 }
 
@@ -71,7 +79,8 @@ impl Holder {
 }
 
 impl Orders {
-    /// After the entry was judged.
+    /// Records the entry if it was accepted. Call this after the checks that need the earlier
+    /// history.
     pub fn take(&mut self, step: &Step<'_>) {
         let Ok(reply) = step.result else {
             return;

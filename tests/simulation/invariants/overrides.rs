@@ -1,5 +1,8 @@
-//! An override opens the gate that it names, for the plan that it names, until it is withdrawn. Every other gate has a
-//! rule that knows of no override but its own: I1, I3, I4, I21, `holds`, `windows`, and the zones' here.
+//! Checks on `plan override` and on zone order.
+//!
+//! An override disables one gate (a safety check for grants) for one plan, until it is withdrawn.
+//! The invariant for each gate honors only that gate's own override, so an override that disables
+//! too much violates I1, I3, I4, I21, `holds`, `windows` or the zone check in this file.
 
 use aegis_updates::machine::commands::Command;
 use aegis_updates::plans::gates::Gate;
@@ -9,7 +12,8 @@ use aegis_updates::plans::strategy::Order;
 use super::orders::Orders;
 use crate::oracle::Step;
 
-/// None of them keeps quorum or databases, or is somebody else's word.
+/// The gates that an operator may override. None of them protects the Raft quorum, the number of
+/// healthy databases or another operator's hold.
 pub const MAY_OPEN: [Gate; 4] = [
     Gate::Outsiders,
     Gate::PreviousWave,
@@ -17,7 +21,8 @@ pub const MAY_OPEN: [Gate; 4] = [
     Gate::Snapshot,
 ];
 
-/// With the orders of this entry too.
+/// Checks that an accepted override names an overridable gate, and that every plan has exactly the
+/// overrides that were requested. `history` must include this entry.
 pub fn are_as_told(step: &Step<'_>, orders: &Orders) -> Result<(), String> {
     let (Command::OverrideGate(said), Ok(_)) = (step.command, step.result) else {
         return Ok(());
@@ -29,7 +34,7 @@ pub fn are_as_told(step: &Step<'_>, orders: &Orders) -> Result<(), String> {
         let told = orders.overridden.iter().filter(|(of, _)| *of == plan.id);
         if !told.map(|(_, gate)| gate).eq(&plan.overridden) {
             return Err(format!(
-                "{} passes {:?}, and the orders are {:?}",
+                "{} overrides {:?}, but the requested overrides are {:?}",
                 plan.id, plan.overridden, orders.overridden
             ));
         }
@@ -37,7 +42,8 @@ pub fn are_as_told(step: &Step<'_>, orders: &Orders) -> Result<(), String> {
     Ok(())
 }
 
-/// No healthy node is taken before those of earlier zones are done.
+/// Checks that, in zone order, a healthy node gets no grant until every node of the earlier zones
+/// is updated or skipped.
 pub fn zones_in_turn(step: &Step<'_>, orders: &Orders) -> Result<(), String> {
     let Some((grant, plan)) = step.forward_grant() else {
         return Ok(());
@@ -55,6 +61,9 @@ pub fn zones_in_turn(step: &Step<'_>, orders: &Orders) -> Result<(), String> {
         !is_done && zone(name).is_some() && zone(name) < zone(&grant.node)
     });
     behind.map_or(Ok(()), |(behind, _)| {
-        Err(format!("{} is taken before {behind}'s zone", grant.node))
+        Err(format!(
+            "{} was granted before the zone of {behind} was done",
+            grant.node
+        ))
     })
 }

@@ -1,5 +1,9 @@
-//! A permit counts only for the newest attempt of the newest generation, and only while its plan still wants the
-//! node disrupted (SPEC §4). Judged where the log accepts one, and where a host uses one.
+//! Checks on permits, the short leases that a host needs before it drains, restarts or starts its
+//! database.
+//!
+//! A permit is valid only for the newest attempt of the node's newest generation (its fencing
+//! token), and only while the plan still requires the disruption. This is checked when a permit is
+//! accepted and again when a host uses it.
 
 use aegis_updates::base::ids::{Generation, NodeName};
 use aegis_updates::fleet::intent::{Goal, Permit, PermitKind};
@@ -11,6 +15,7 @@ use aegis_updates::plans::progress;
 
 use crate::oracle::Step;
 
+/// Checks an accepted permit or revert against the state before the entry.
 pub fn judge(step: &Step<'_>) -> Result<(), String> {
     if let (Command::RevertNode(RevertNode { node, .. }), Some(before), Ok(_)) =
         (step.command, step.before, step.result)
@@ -23,7 +28,7 @@ pub fn judge(step: &Step<'_>) -> Result<(), String> {
         return Ok(());
     };
     let Some(node) = before.nodes.get(name) else {
-        return Err(format!("a permit of {name}, which is no node"));
+        return Err(format!("a permit was accepted for the unknown node {name}"));
     };
     is_newest(node, permit)?;
     let goal = node
@@ -38,16 +43,19 @@ pub fn judge(step: &Step<'_>) -> Result<(), String> {
     });
     if !wanted {
         return Err(format!(
-            "a permit of {name}, which its plan does not want disrupted"
+            "a permit was accepted for {name}, but its plan does not require the step"
         ));
     }
-    // I17. Back to what ran before leads every way, also to what failed later.
+    // I17: an update must not install a quarantined release. A rollback may restore the previous
+    // binary even if that was quarantined later.
     let brings = |plan| before.plans.get(&plan).is_some_and(Plan::is_update);
     if let Some((Goal::Update { target, .. }, plan)) = goal
         && brings(plan)
         && before.quarantine.contains_key(&target.digest)
     {
-        return Err(format!("a permit of {name} for a release in quarantine"));
+        return Err(format!(
+            "a permit was accepted for {name} to install a quarantined release"
+        ));
     }
     let counted: Vec<&Permit> = step
         .after
@@ -58,23 +66,28 @@ pub fn judge(step: &Step<'_>) -> Result<(), String> {
         .filter(|open| (open.kind, open.generation) == (permit.kind, permit.generation))
         .collect();
     if counted != [permit] {
-        return Err(format!("of {name}'s begins {counted:?} count at once"));
+        return Err(format!(
+            "{name} should have only the new permit open, but has {counted:?}"
+        ));
     }
     Ok(())
 }
 
-/// Past its boundary only a node's own answer, or a rollback, ends what it does.
+/// Checks that a node that is being reverted has no restart permit. That permit is the commit
+/// point: after it, only the host's result or a rollback may end the generation.
 pub fn stands_down(node: &Node) -> Result<(), String> {
     let second = |open: &&Permit| open.kind == PermitKind::Restart;
     match node.open.iter().find(second) {
         None => Ok(()),
         Some(open) => Err(format!(
-            "{} is to be reverted past its boundary, {open:?}",
+            "{} is reverted after its commit point, {open:?}",
             node.name
         )),
     }
 }
 
+/// Checks that the permit is a new attempt for the node's newest generation, and that the host has
+/// not reported that generation's result.
 fn is_newest(node: &Node, permit: &Permit) -> Result<(), String> {
     let overtaken = node.open.iter().any(|open| {
         (open.kind, open.generation) == (permit.kind, permit.generation)
@@ -82,14 +95,14 @@ fn is_newest(node: &Node, permit: &Permit) -> Result<(), String> {
     });
     if permit.generation != node.generation || node.answered.is_some() || overtaken {
         return Err(format!(
-            "{permit:?} of {}, which is at {}, answered {:?}, with {:?}",
+            "{permit:?} of {} is stale: generation {}, result {:?}, open permits {:?}",
             node.name, node.generation, node.answered, node.open
         ));
     }
     Ok(())
 }
 
-/// Whether the plan is for disrupting this node in this way.
+/// Returns whether the current status of the plan and of the node calls for `goal`.
 fn wants(plan: &Plan, name: &NodeName, goal: &Goal) -> bool {
     let Some(progress) = plan.nodes.get(name) else {
         return false;
@@ -112,7 +125,9 @@ fn wants(plan: &Plan, name: &NodeName, goal: &Goal) -> bool {
     }
 }
 
-/// A host renames for a generation; `attempt` is its newest at any permit.
+/// Checks that a host that swaps the binary holds a committed restart permit. `attempt` is the
+/// host's newest attempt at a permit of any kind. Passes if the node has already moved to another
+/// generation.
 pub fn used(
     state: &State,
     name: &NodeName,
@@ -135,7 +150,7 @@ pub fn used(
         return Ok(());
     }
     Err(format!(
-        "{name} renames for {generation} by attempt {attempt}, the log has {:?}",
+        "{name} swaps its binary for {generation} with attempt {attempt}, but the open permits are {:?}",
         node.open
     ))
 }

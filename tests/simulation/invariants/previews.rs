@@ -1,4 +1,6 @@
-//! A plan that is executed on a preview begins only if the nodes, and what its own run, are still as they were seen.
+//! Checks plans that are executed with the digest of a preview. Such a plan must start only if the
+//! plan, the cluster's members and the binaries on the plan's nodes are unchanged since the
+//! preview.
 
 use aegis_updates::base::digest::Digest;
 use aegis_updates::base::ids::{MemberId, PlanId};
@@ -9,7 +11,8 @@ use aegis_updates::machine::state::{Reply, State};
 use super::orders::Orders;
 use crate::oracle::Step;
 
-/// Every member, and of the plan's nodes what runs or would be started.
+/// What a preview depends on: every member, with the running (or else installed) binary for those
+/// in the plan.
 pub type Picture = Vec<(MemberId, Option<Digest>)>;
 
 pub fn picture(state: &State, plan: PlanId) -> Picture {
@@ -31,14 +34,14 @@ pub fn judge(step: &Step<'_>, orders: &Orders) -> Result<(), String> {
     let is_outdated = || seen.is_some_and(|seen| *seen != picture(step.after, plan));
     match step.result {
         Ok(Reply::Plan { .. }) if is_outdated() => {
-            Err(format!("{plan} begins on a preview that is outdated"))
+            Err(format!("{plan} started with an outdated preview"))
         }
         Ok(Reply::Plan { revision, .. }) if execute.revision.is_some_and(|of| of != *revision) => {
-            Err(format!("{plan} begins, and was changed since its preview"))
+            Err(format!("{plan} started, but was edited after its preview"))
         }
-        Err(Refusal::PreviewOutdated) if !is_outdated() => {
-            Err(format!("{plan} is refused, and nothing has changed"))
-        }
+        Err(Refusal::PreviewOutdated) if !is_outdated() => Err(format!(
+            "the preview of {plan} was rejected as outdated, but nothing has changed"
+        )),
         _ => Ok(()),
     }
 }

@@ -1,10 +1,14 @@
-//! A host's own programs. A node is updated only after its checks said yes, and fails only by their no, never by their
-//! silence. The plan's hooks run on the way forward and never on the way back, and a serving database whose hook failed is
-//! not stopped.
+//! Checks on how a host uses its operator-defined programs: the checks that approve an updated
+//! database, and the hooks of a plan.
+//!
+//! A node is reported as updated only after its checks passed. A check fails the node only by an
+//! explicit failure, never by giving no result. Hooks run during an update and never during a
+//! rollback. A serving database whose hook failed is not stopped.
 
 use aegis_updates::base::ids::NodeName;
 use aegis_updates::fleet::observation::Answer;
 
+/// The outcome of one run of a host's checks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
     Yes,
@@ -12,10 +16,11 @@ pub enum Verdict {
     Silence,
 }
 
-/// What a failed check says.
+/// The message of a failed check in the simulation.
 pub const OBJECTION: &str = "its check has an objection";
 
-/// `checked`: the newest verdict on the work that is answered.
+/// Checks that a host's result agrees with `checked`, the newest outcome of its checks for the same
+/// generation.
 pub fn answered(answer: &Answer, checked: Option<Verdict>) -> Result<(), String> {
     let wanted = match answer {
         Answer::Updated { .. } => Verdict::Yes,
@@ -24,10 +29,13 @@ pub fn answered(answer: &Answer, checked: Option<Verdict>) -> Result<(), String>
     };
     match checked == Some(wanted) {
         true => Ok(()),
-        false => Err(format!("answers {answer:?}, its check said {checked:?}")),
+        false => Err(format!(
+            "reports {answer:?}, but its check returned {checked:?}"
+        )),
     }
 }
 
+/// Checks that a host runs exactly the configured hooks for an update, and none for a rollback.
 pub fn hooks(run: &[NodeName], asked: &[NodeName], goes_back: bool) -> Result<(), String> {
     let wanted = if goes_back { &[] } else { asked };
     match run == wanted {
@@ -36,6 +44,7 @@ pub fn hooks(run: &[NodeName], asked: &[NodeName], goes_back: bool) -> Result<()
     }
 }
 
+/// Checks that a host does not stop a healthy database after one of its hooks failed.
 pub fn stopped(hook_failed: bool) -> Result<(), String> {
     match hook_failed {
         true => Err("stops a healthy database after its hook failed".to_owned()),

@@ -1,6 +1,10 @@
-//! A scope's standing moves only along the edges that are drawn, and the combinations that are illegal are not reached:
-//! both releases at once while a hard fork brings one, and anything but the new release where an update was just
-//! completed.
+//! Checks the status of a scope (a group of nodes) against the diagrams in
+//! `docs/internals/state-machines.md`.
+//!
+//! The status combines a residency (which releases the nodes run) with a transition (the operation
+//! in progress). It may change only along the edges of the diagrams. Two combinations are illegal:
+//! both releases running while a hard fork installs one, and anything but the new release running
+//! when an update completes.
 
 use std::collections::BTreeSet;
 
@@ -9,19 +13,21 @@ use aegis_updates::machine::standing::{self, Residency, Standing, decisive};
 use aegis_updates::machine::state::State;
 use aegis_updates::plans::plan::{Plan, Status};
 
-/// From and to, by their names in the tables.
+/// A status change, as the names of its source and its destination in the edge tables.
 pub type Edge = (String, String);
 
-/// A scope after an entry.
+/// The status of a scope after one entry, with the plans that determine it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Look {
     pub standing: Standing,
-    /// The update by whose release it is judged; `None` while what is under way is about another one.
+    /// The update whose release defines the residency. `None` if the operation in progress concerns
+    /// another update.
     pub update: Option<PlanId>,
-    /// The plan that says what is under way.
+    /// The plan that defines the transition.
     pub plan: Option<PlanId>,
     pub is_hard_fork: bool,
-    /// That plan is an update of all its nodes, and is completed; one of them runs.
+    /// Whether that plan is a completed update of all the scope's nodes, and at least one of their
+    /// databases is running.
     pub is_completed: bool,
 }
 
@@ -41,20 +47,23 @@ impl Look {
             standing: Standing::of(state, nodes),
             update: update.filter(|_| is_about_it),
             plan: plan.map(|plan| plan.id),
-            // On the way back nobody waits for long: clients have nobody else.
+            // A hard fork that is rolling back is exempt. Its nodes do not wait long for each
+            // other, because no other node can serve the clients.
             is_hard_fork: brings.is_some_and(|plan| plan.strategy.hard_fork && plan.goes_forward()),
             is_completed: brings.is_some_and(completed),
         }
     }
 }
 
-/// The edge of what is under way, whichever plans are behind it.
+/// Checks the change of the transition alone, even if the plan has changed. Returns the edge that
+/// was taken, if any.
 pub fn transition(before: &Look, now: &Look) -> Result<Option<Edge>, String> {
     let [from, to] = [before, now].map(|look| format!("{:?}", look.standing.transition));
     drawn(standing::EDGES, from, to)
 }
 
-/// The edges of residency × transition. One entry may take two: a host's report, and what follows from it.
+/// Checks the change of residency and transition together, and returns the edges that were taken.
+/// One entry can take two edges: one for a host's report and one for its consequence.
 pub fn product(before: &Look, now: &Look) -> Result<Vec<Edge>, String> {
     let (was, is) = (before.standing, now.standing);
     let meet = is.residency == Residency::Coexisting && was.residency != is.residency;
@@ -77,13 +86,15 @@ pub fn product(before: &Look, now: &Look) -> Result<Vec<Edge>, String> {
     legs.into_iter().filter_map(Result::transpose).collect()
 }
 
+/// Looks up a status change in `edges`. Returns `None` if the status did not change, and an error
+/// if the edge is not listed.
 fn drawn(edges: &[(&str, &str, &str)], from: String, to: String) -> Result<Option<Edge>, String> {
     if from == to {
         return Ok(None);
     }
     match edges.iter().any(|edge| edge.0 == from && edge.2 == to) {
         true => Ok(Some((from, to))),
-        false => Err(format!("{from} to {to} is no edge")),
+        false => Err(format!("there is no edge from {from} to {to}")),
     }
 }
 

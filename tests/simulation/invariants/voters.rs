@@ -1,14 +1,17 @@
-//! I3 of the voters, judged when the leader decides: those who truly answer, without the candidate's and every slot
-//! holder's, are a majority of the configured ones.
+//! The part of I3 that concerns Raft voters: a majority must remain available while a node is
+//! updated.
 
 use aegis_updates::base::numbers::majority;
 
+/// Checks the voters when the leader decides on a grant. `answering` counts the voters that are
+/// truly reachable, excluding the node to update and all slot holders. Clusters with fewer than
+/// three voters are exempt.
 pub fn stay(answering: usize, configured: usize) -> Result<(), String> {
     let needed = majority(configured);
     if configured < 3 || answering >= needed {
         return Ok(());
     }
     Err(format!(
-        "a take was decided with {answering} answering voters besides, {needed} of {configured} are needed"
+        "a grant was proposed with {answering} other reachable voters, but {needed} of {configured} are needed"
     ))
 }

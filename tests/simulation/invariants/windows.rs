@@ -1,5 +1,6 @@
-//! A node is taken only within its plan's hours, and only if it can be back when they end. A plan that fits into them
-//! does not begin when too little of them is left.
+//! Checks maintenance windows. A node gets a grant only inside its plan's window, and only if its
+//! update can finish before the window ends. A plan that fits into one window does not start if too
+//! little of the current window is left.
 
 use aegis_updates::plans::gates::Gate;
 use aegis_updates::plans::progress::Status;
@@ -9,7 +10,7 @@ use crate::oracle::Step;
 
 const MINUTE_MS: u64 = 60_000;
 const DAY_MS: u64 = 24 * 60 * MINUTE_MS;
-/// What is reckoned for a database's stop and start.
+/// The time that the estimate allows for stopping and starting a database.
 const RESTART_MS: u64 = 5_000;
 
 pub fn judge(step: &Step<'_>, orders: &Orders) -> Result<(), String> {
@@ -24,7 +25,10 @@ pub fn judge(step: &Step<'_>, orders: &Orders) -> Result<(), String> {
     let (begins_ms, ends_ms) = hours(&window.to_string());
     let now_ms = step.after.head.clock.wall_ms % DAY_MS;
     if !(begins_ms..ends_ms).contains(&now_ms) {
-        return Err(format!("{} is taken outside of {window}", grant.node));
+        return Err(format!(
+            "{} was granted outside the window {window}",
+            grant.node
+        ));
     }
     let waits = &plan.strategy.deadlines;
     let one_ms = RESTART_MS + waits.drain_grace.0 + waits.ready_settle.0 + waits.soak.0;
@@ -39,13 +43,14 @@ pub fn judge(step: &Step<'_>, orders: &Orders) -> Result<(), String> {
     match ends_ms - now_ms {
         left_ms if left_ms >= needed_ms => Ok(()),
         left_ms => Err(format!(
-            "{} is taken with {left_ms} ms left of {window}, and {needed_ms} are needed",
+            "{} was granted with {left_ms} ms left of {window}, but needs {needed_ms} ms",
             grant.node
         )),
     }
 }
 
-/// Of the windows that seeds have: `daily 20:26-20:28`, never through midnight.
+/// Returns the start and the end of a window in milliseconds since midnight. Supports only the form
+/// that the simulation generates, such as `daily 20:26-20:28`, which never spans midnight.
 fn hours(window: &str) -> (u64, u64) {
     let numbers = window.split([' ', ':', '-']).skip(1);
     let numbers: Vec<u64> = numbers.map(|number| number.parse().unwrap()).collect();

@@ -1,4 +1,5 @@
-//! A release that is bad on one node: it goes back, and with it what the strategy says.
+//! A release that fails on one node. With `OnNodeFailure::RollbackAll`, that node and the nodes
+//! updated before it are rolled back.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +19,7 @@ fn with_rollback_all_both_nodes_go_back() {
         Behaviour::DiesAfter { ms: 1_500 },
     ] {
         let mut setting = plain(3);
-        // Member 1 leads, so member 3 is the second to be taken.
+        // Member 1 is the leader and goes last, so member 3 (index 2) is updated second.
         shelve(
             &mut setting.shelf,
             "1.1.0",
@@ -45,7 +46,7 @@ fn with_rollback_all_both_nodes_go_back() {
         assert_eq!(
             (runs[0], runs[1]),
             (1, 3),
-            "{bad:?}: the first went there and back, the last never moved\n{}",
+            "{bad:?}: n1 must be untouched, and n2 updated and rolled back\n{}",
             story(&world)
         );
     }

@@ -1,4 +1,4 @@
-//! I22: leadership moves in every step, and nothing is rolled back, failed or repeated.
+//! I22: a leader change during any step of an update causes no rollback, failure or repeated step.
 
 use aegis_updates::base::ids::MemberId;
 use aegis_updates::plans::plan::Status;
@@ -17,7 +17,7 @@ fn a_change_of_leader_in_any_step_changes_nothing() {
                 .find(|member| world.log.leader != Some(*member) && world.elect(*member));
             assert!(
                 heir.is_some(),
-                "{step}: nobody could lead\n{}",
+                "{step}: no other member could be elected\n{}",
                 story(&world)
             );
             ends(&mut world, &Status::Completed);

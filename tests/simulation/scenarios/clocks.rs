@@ -1,5 +1,5 @@
-//! I22: wall clocks jump by hours and years, and no deadline of a plan notices; and no leader moves the replicated
-//! wall time by its own clock.
+//! I22: wall clocks that jump by hours or years affect no deadline of a plan, and the leader's
+//! clock alone cannot move the replicated wall time.
 
 use aegis_updates::plans::plan::Status;
 use aegis_updates::plans::progress::Step;
@@ -25,14 +25,15 @@ fn a_jump_of_every_wall_clock_changes_nothing() {
     }
 }
 
-/// How far the replicated wall time is ahead of the true one, or behind it.
+/// Returns how far the replicated wall time is ahead of the true time. The result is negative if it
+/// is behind.
 fn ahead_ms(world: &World) -> i64 {
     let wall_ms = world.oracle.state.head.clock.wall_ms;
     wall_ms.cast_signed() - Member::true_wall_ms(world.now).cast_signed()
 }
 
 fn set_the_leaders_clock(world: &mut World, by_ms: i64) {
-    let leader = world.log.leader.expect("somebody leads");
+    let leader = world.log.leader.expect("there is a leader");
     let now = world.now;
     world.member_mut(leader).set_clock(now, by_ms);
 }
@@ -44,7 +45,8 @@ fn a_leader_ten_years_ahead_or_behind_neither_pushes_the_wall_time_nor_holds_it_
         until_in(&mut world, Step::Restarting);
         set_the_leaders_clock(&mut world, by_ms);
         ends(&mut world, &Status::Completed);
-        // It led only until its own turn came, and its word counts as one of three for whoever leads.
+        // The member leads only until its own node is updated. Under any leader, its clock is one
+        // of three.
         assert!(ahead_ms(&world).abs() < 5_000, "{by_ms}\n{}", story(&world));
         assert_eq!(starts(&world), [2, 2, 2], "{by_ms}\n{}", story(&world));
     }
@@ -54,7 +56,7 @@ fn a_leader_ten_years_ahead_or_behind_neither_pushes_the_wall_time_nor_holds_it_
 fn a_new_leader_ten_years_ahead_that_has_heard_nobody_pushes_nothing() {
     let mut world = three(1);
     until_in(&mut world, Step::Restarting);
-    let leader = world.log.leader.expect("somebody leads");
+    let leader = world.log.leader.expect("there is a leader");
     let mut followers = world.present().into_iter().filter(|id| *id != leader);
     let next = followers.next().expect("there are three");
     let now = world.now;

@@ -1,4 +1,4 @@
-//! A final plan is rolled back while a database of it is down.
+//! Rolling back a completed plan while one of its databases is down.
 
 use aegis_updates::fleet::observation::{Notice, Observation, Report};
 use aegis_updates::machine::commands::{Command, RollBackPlan};
@@ -6,8 +6,8 @@ use aegis_updates::plans::plan::Status;
 
 use super::{by, by_the_leader, ends, three};
 
-/// Found by round 19 of the real daemons: the database had been killed and its host had not yet said that it runs
-/// again, so the rollback left the node out and ended `Completed` over two versions.
+/// A node whose database is down reports no running binary. If the rollback left it out for that
+/// reason, it would end `Completed` with mixed versions.
 #[test]
 fn a_node_whose_database_is_down_goes_back_with_the_others() {
     for installed_is_known in [true, false] {

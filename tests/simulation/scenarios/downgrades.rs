@@ -1,4 +1,5 @@
-//! I21: what would take a node to an older version is refused up front, when the plan is made and when it starts.
+//! I21: a plan that would downgrade a node without `allow_downgrade` is rejected, both when it is
+//! created and when it is executed.
 
 use aegis_updates::base::digest::Digest;
 use aegis_updates::machine::commands::{Command, ExecutePlan};
@@ -30,7 +31,8 @@ fn asked(version: &str, allow_downgrade: bool) -> Command {
     })
 }
 
-/// All nodes run 1.1.0; then somebody puts 1.2.0 there by another way.
+/// All nodes run 1.1.0. After a plan for 1.1.5 is created, one node is upgraded to 1.2.0
+/// externally, which makes that plan a downgrade.
 #[test]
 fn a_downgrade_without_permission_is_refused_at_create_and_at_execute() {
     let mut world = three(1);
@@ -43,7 +45,7 @@ fn a_downgrade_without_permission_is_refused_at_create_and_at_execute() {
     assert_eq!(by_the_leader(&mut state, asked("1.0.0", true)), Ok(()));
 
     assert_eq!(by_the_leader(&mut state, asked("1.1.5", false)), Ok(()));
-    let plan = *state.plans.keys().next_back().expect("one was made");
+    let plan = *state.plans.keys().next_back().expect("a plan was created");
     let node = state.nodes.values_mut().next().expect("there is a node");
     node.database.version = Some("1.2.0".to_owned());
     let execute = Command::ExecutePlan(ExecutePlan {

@@ -1,4 +1,5 @@
-//! Durations that an operator may ask for and no clock will reach.
+//! A `rollback_notice` (the delay between a quorum loss and the rollback) that is too long to add
+//! to the current time.
 
 use aegis_updates::base::duration::Millis;
 use aegis_updates::machine::commands::{Command, LoseQuorum};
@@ -7,8 +8,9 @@ use aegis_updates::plans::plan::Status;
 use super::{PLAN_MS, begun, by_the_leader, story};
 use crate::setting::plain;
 
-/// Found by the fuzz net: the end of the notice was added up beyond what a number holds. Every member that applied the
-/// loss of quorum failed, and failed again at each start; a build without checks saw a notice that was over.
+/// The end of the notice period must saturate. With overflow checks, an overflow would crash every
+/// member that applies the quorum loss, and again at each restart. Without them, the period would
+/// appear to be over.
 #[test]
 fn a_notice_longer_than_any_clock_is_a_notice_that_does_not_end() {
     let mut setting = plain(3);
@@ -20,7 +22,7 @@ fn a_notice_longer_than_any_clock_is_a_notice_that_does_not_end() {
     let mut state = world.oracle.state.clone();
     let (plan, lost) = match state.live_plan() {
         Some(plan) => (plan.id, plan.nodes.keys().take(2).cloned().collect()),
-        None => panic!("no plan is live\n{}", story(&world)),
+        None => panic!("no plan is active\n{}", story(&world)),
     };
     let lose = Command::LoseQuorum(LoseQuorum { plan, lost });
     assert_eq!(by_the_leader(&mut state, lose), Ok(()));

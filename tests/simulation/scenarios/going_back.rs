@@ -1,4 +1,5 @@
-//! Nodes that are rolled back, and what must not keep them there.
+//! Situations in which a rollback could get stuck with nodes holding their slots (their right to be
+//! down).
 
 use aegis_updates::access::principal::{Principal, Role};
 use aegis_updates::base::ids::{MemberId, NodeName};
@@ -12,9 +13,9 @@ use aegis_updates::plans::progress::{self, Progress, Step};
 use super::{PLAN_MS, ends, story, three};
 use crate::world::World;
 
-/// An operator's word, at whoever leads.
+/// Appends `command` at the leader, on behalf of an administrator.
 fn says(world: &mut World, command: Command) {
-    let leader = world.log.leader.expect("somebody leads");
+    let leader = world.log.leader.expect("there is a leader");
     let id = "operator".to_owned();
     let operator = Principal::Token {
         id,
@@ -37,6 +38,7 @@ fn turn(world: &mut World) {
     );
 }
 
+/// Returns the nodes that hold a slot for a rollback.
 fn going_back(world: &World) -> Vec<(NodeName, MemberId)> {
     let nodes = world.oracle.state.nodes.values();
     let back = nodes.filter(|node| {
@@ -56,18 +58,25 @@ fn sicken(world: &mut World, id: MemberId, until_ms: u64) {
     process.expect("its database runs").sick_until_ms = until_ms;
 }
 
-/// Found by seed 13049: a node soaked, another was taken for being ill, and healed before its permit. Both were
-/// healthy then, each counted the other as out, and neither begin was granted; taken anew each time the grant grew
-/// stale, neither gave its slot back.
+/// One node is soaking, and another gets a rollback grant for being unhealthy but recovers before
+/// its permit. Both are now healthy slot holders, and each one's permit is rejected because the
+/// other counts as down. If the leader renewed their grants whenever they became stale, neither
+/// would ever return its slot.
 #[test]
 fn two_healthy_nodes_with_slots_do_not_wait_for_each_other() {
     let mut world = three(1);
-    until(&mut world, "a second one rejoins", PLAN_MS, |world| {
-        in_status(world, &progress::Status::Updated) == 1 && in_step(world, Step::Rejoining) == 1
-    });
-    let leader = world.log.leader.expect("somebody leads");
+    until(
+        &mut world,
+        "no second node started rejoining",
+        PLAN_MS,
+        |world| {
+            in_status(world, &progress::Status::Updated) == 1
+                && in_step(world, Step::Rejoining) == 1
+        },
+    );
+    let leader = world.log.leader.expect("there is a leader");
     let updated = |(_, node): &(&NodeName, &Progress)| node.status == progress::Status::Updated;
-    let plan = world.oracle.state.live_plan().expect("a plan is live");
+    let plan = world.oracle.state.live_plan().expect("a plan is active");
     let name = plan
         .nodes
         .iter()
@@ -77,15 +86,23 @@ fn two_healthy_nodes_with_slots_do_not_wait_for_each_other() {
         .clone();
     let ill = world.oracle.state.nodes[&name].member;
     sicken(&mut world, ill, u64::MAX);
-    until(&mut world, "it is seen", PLAN_MS, |world| {
-        let host = world.view(leader).hosts[&name].clone();
-        in_step(world, Step::Soaking) == 1 && host.fresh_health() == Some(false)
-    });
+    until(
+        &mut world,
+        "the leader did not see the node as unhealthy",
+        PLAN_MS,
+        |world| {
+            let host = world.view(leader).hosts[&name].clone();
+            in_step(world, Step::Soaking) == 1 && host.fresh_health() == Some(false)
+        },
+    );
     turn(&mut world);
-    until(&mut world, "it is taken", PLAN_MS, |world| {
-        going_back(world).contains(&(name.clone(), ill))
-    });
-    // Of what its host says only the samples come through, until its grant is stale.
+    until(
+        &mut world,
+        "the node got no rollback grant",
+        PLAN_MS,
+        |world| going_back(world).contains(&(name.clone(), ill)),
+    );
+    // Let only the host's health samples reach the leader, until its grant is stale.
     world.links.cut(ill, leader);
     sicken(&mut world, ill, 0);
     let stale_ms = world.now + GRANT_AGE_MAX.0 + 2_000;
@@ -97,11 +114,12 @@ fn two_healthy_nodes_with_slots_do_not_wait_for_each_other() {
     ends(&mut world, &Status::RolledBack);
 }
 
+/// Gives the leader a fresh healthy sample from the host `id`, bypassing the network.
 fn is_heard_well(world: &mut World, leader: MemberId, id: MemberId) {
     let (now, name) = (world.now, world.member(id).name.clone());
     let lead = world.member_mut(leader).lead.as_mut().expect("it leads");
     let heard = lead.known.get(&name).and_then(|known| known.newest.clone());
-    let (_, sample) = heard.expect("it was heard");
+    let (_, sample) = heard.expect("the leader has a sample");
     let healthy = true;
     lead.hear(name, Sample { healthy, ..sample }, 0, now);
 }
@@ -116,22 +134,32 @@ fn in_step(world: &World, step: Step) -> usize {
     in_status(world, &progress::Status::Updating { step: Some(step) })
 }
 
-/// Its begins are refused from the skip on: it stood drained until its host gave it back by itself.
+/// After the skip, the node's permits are rejected. The leader must revert it, or it would stay
+/// drained until its host stops waiting for a permit.
 #[test]
 fn a_node_skipped_while_it_goes_back_is_put_back_at_once() {
     let mut world = three(1);
-    until(&mut world, "two are updated", PLAN_MS, |world| {
-        in_status(world, &progress::Status::Updated) == 2
-    });
+    until(
+        &mut world,
+        "two nodes were never updated",
+        PLAN_MS,
+        |world| in_status(world, &progress::Status::Updated) == 2,
+    );
     turn(&mut world);
-    until(&mut world, "nobody is taken back", PLAN_MS, |world| {
-        !going_back(world).is_empty()
-    });
+    until(
+        &mut world,
+        "no node got a rollback grant",
+        PLAN_MS,
+        |world| !going_back(world).is_empty(),
+    );
     let (node, _) = going_back(&world).remove(0);
     let plan = *world.oracle.state.plans.keys().next().expect("a plan");
     let skipped = node.clone();
     says(&mut world, Command::SkipNode(SkipNode { plan, node }));
-    until(&mut world, "it is not put back", 6_000, |world| {
-        world.oracle.state.nodes[&skipped].slot.is_none()
-    });
+    until(
+        &mut world,
+        "the skipped node was not reverted",
+        6_000,
+        |world| world.oracle.state.nodes[&skipped].slot.is_none(),
+    );
 }

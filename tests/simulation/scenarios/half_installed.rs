@@ -1,4 +1,4 @@
-//! The new file is in place and the old process still runs: it ignored the stop.
+//! The new binary is installed, but the old process ignored the stop signal and is still running.
 
 use aegis_updates::base::failure::Class;
 use aegis_updates::fleet::observation::{Answer, Observation, Report};
@@ -8,21 +8,24 @@ use aegis_updates::plans::progress::{self, Step};
 
 use super::{by, three, until_in};
 
-/// Found by seed 2913: it ran its old binary and was healthy, so it was called rolled back; at its next crash its
-/// supervisor started the new one.
+/// The node is healthy on its old binary, but must not count as rolled back. After its next crash,
+/// the supervisor would start the new binary.
 #[test]
 fn a_node_that_would_start_the_new_binary_is_not_back() {
     let mut world = three(1);
     until_in(&mut world, Step::Restarting);
     let mut state = world.oracle.state.clone();
-    let plan = state.live_plan().expect("a plan is live").clone();
+    let plan = state.live_plan().expect("a plan is active").clone();
     let restarts = progress::Status::Updating {
         step: Some(Step::Restarting),
     };
     let mut nodes = plan.nodes.iter();
     let found = nodes.find(|(_, node)| node.status == restarts);
     let (name, before) = found.expect("a node restarts");
-    let old = before.rollback_target.clone().expect("it has one");
+    let old = before
+        .rollback_target
+        .clone()
+        .expect("the node has a rollback target");
     let node = state.nodes[name].clone();
     let mut database = node.database.clone();
     database.digest = Some(old.digest);
@@ -45,13 +48,16 @@ fn a_node_that_would_start_the_new_binary_is_not_back() {
         },
     });
     assert_eq!(by(&mut state, node.member, failed), Ok(()));
-    assert!(state.nodes[name].slot.is_none(), "a healthy node frees it");
+    assert!(
+        state.nodes[name].slot.is_none(),
+        "a healthy node frees its slot"
+    );
     let plan = &state.plans[&plan.id];
     assert_eq!(plan.status, Status::RollingBack);
     let status = &plan.nodes[name].status;
     assert!(
         matches!(status, progress::Status::Failed { .. }),
-        "{}: nobody would put its file back",
+        "{}: the old binary would never be restored",
         status.name()
     );
 }

@@ -1,4 +1,5 @@
-//! A cluster keeps every plan that ever was. Each entry once looked through all of them for the live one.
+//! The cluster state keeps every plan ever created. Applying an entry must not scan or rewrite the
+//! finished ones.
 
 use aegis_updates::base::ids::PlanId;
 use aegis_updates::machine::commands::{Command, Tick};
@@ -16,7 +17,7 @@ fn an_entry_looks_at_no_finished_plan() {
     let mut world = begun(1, plain(3));
     until_in(&mut world, Step::Draining);
     let mut state = world.oracle.state.clone();
-    let live = state.live_plan().expect("it is live").clone();
+    let live = state.live_plan().expect("a plan is active").clone();
     let mut old = live.clone();
     old.status = Status::Completed;
     for number in 1..=FINISHED {

@@ -1,4 +1,9 @@
-//! Stories with a name and a known end: no chance in what goes wrong, only in latencies.
+//! Scripted simulation scenarios, each with fixed faults and a known outcome. Only the latencies
+//! depend on the seed.
+//!
+//! A scenario runs a simulated cluster (a `World`) until it reaches the situation of interest. It
+//! then either injects a fault and lets the simulation continue, or clones the cluster state and
+//! applies commands to the clone directly. This file has the helpers for both styles.
 
 mod bad_release;
 mod change_of_leader;
@@ -38,9 +43,12 @@ use crate::invariants::i11;
 use crate::setting::{Setting, plain};
 use crate::world::World;
 
-/// Long enough for any of these plans, with its deadlines.
+/// Enough simulated time for any plan in these scenarios to end, even if it runs into its
+/// deadlines.
 const PLAN_MS: u64 = 400_000;
 
+/// Creates a simulated cluster and forms it. Its simulated operator starts the first plan when it
+/// runs.
 fn begun(seed: u64, setting: Setting) -> World {
     let mut world = World::new(seed, setting, true);
     world.form();
@@ -61,7 +69,7 @@ fn first_plan(world: &World) -> Option<&Status> {
         .map(|plan| &plan.status)
 }
 
-/// Runs until some node is in this step.
+/// Runs the simulation until some node of the first plan is in `step`.
 fn until_in(world: &mut World, step: Step) {
     let wanted = progress::Status::Updating { step: Some(step) };
     let reached = world.run_until(PLAN_MS, |world| {
@@ -71,6 +79,7 @@ fn until_in(world: &mut World, step: Step) {
     assert!(reached, "no node reached {step}\n{}", story(world));
 }
 
+/// Runs the simulation until the first plan ends, and asserts its final status.
 fn ends(world: &mut World, wanted: &Status) {
     let done = world.run_until(PLAN_MS, |world| {
         first_plan(world).is_some_and(Status::is_final)
@@ -79,7 +88,7 @@ fn ends(world: &mut World, wanted: &Status) {
     assert_eq!(first_plan(world), Some(wanted), "{}", story(world));
 }
 
-/// Starts of each database, the one before the plan included.
+/// Returns how often each database has started, including its initial start before the plan.
 fn starts(world: &World) -> Vec<usize> {
     let count = |number| {
         world
@@ -91,17 +100,19 @@ fn starts(world: &World) -> Vec<usize> {
     (1..=world.members.len() as u64).map(count).collect()
 }
 
-/// Applies one entry of the state's own leader.
+/// Applies `command` to `state` as a proposal of the current leader.
 fn by_the_leader(state: &mut State, command: Command) -> Result<(), Refusal> {
-    let member = state.head.term.leader.expect("somebody leads");
+    let member = state.head.term.leader.expect("there is a leader");
     by(state, member, command)
 }
 
+/// Applies `command` to `state` as a proposal of `member`.
 fn by(state: &mut State, member: MemberId, command: Command) -> Result<(), Refusal> {
     after_silence(state, 0, member, command)
 }
 
-/// The same, made so long after its leader had applied the entry before it.
+/// Applies `command` as a proposal of `member`, appended `elapsed_ms` after the leader applied the
+/// previous entry.
 fn after_silence(
     state: &mut State,
     elapsed_ms: u64,
@@ -111,7 +122,7 @@ fn after_silence(
     let position = Position {
         index: 100_000,
         term: state.head.term.number,
-        leader: state.head.term.leader.expect("somebody leads"),
+        leader: state.head.term.leader.expect("there is a leader"),
     };
     let submission = Submission {
         elapsed_ms,
@@ -125,14 +136,15 @@ fn after_silence(
     apply(state, position, &submission).result.map(|_| ())
 }
 
-/// Takes `node` back, marked as unhealthy or not, on the evidence that these are healthy.
+/// Applies a rollback grant for `node`. `marked` means that it is granted because the node is
+/// unhealthy. `healthy` supplies the health sample of each node.
 fn taken_back(
     state: &mut State,
     node: &NodeName,
     marked: bool,
     healthy: impl Fn(&NodeName) -> bool,
 ) -> Result<(), Refusal> {
-    let plan = state.live_plan().expect("it is live").clone();
+    let plan = state.live_plan().expect("a plan is active").clone();
     let evidence = state.nodes.keys().map(|name| Evidence {
         node: name.clone(),
         healthy: healthy(name),
@@ -150,6 +162,7 @@ fn taken_back(
     by_the_leader(state, Command::Grant(grant))
 }
 
+/// Formats the end of the trace, the leader's waits and any violation, for failure messages.
 fn story(world: &World) -> String {
     format!(
         "{}\n{}\n{:?}",

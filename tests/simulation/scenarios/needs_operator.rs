@@ -1,4 +1,5 @@
-//! SPEC §6: a rollback that fails leaves the plan Failed, the node NeedsOperator, and no other node touched.
+//! If a node's rollback fails, the node becomes `NeedsOperator`, the plan ends `Failed`, and no
+//! other node is touched.
 
 use aegis_updates::base::failure::Class;
 use aegis_updates::base::ids::NodeName;
@@ -13,7 +14,7 @@ use crate::setting::plain;
 
 fn fails(state: &mut State, node: &NodeName) {
     let fails = Command::FailNode(FailNode {
-        plan: state.live_plan().expect("it is live").id,
+        plan: state.live_plan().expect("a plan is active").id,
         node: node.clone(),
         after: state.nodes[node].generation,
         class: Class::HealthGateFailed,
@@ -23,7 +24,8 @@ fn fails(state: &mut State, node: &NodeName) {
     assert_eq!(by_the_leader(state, fails), Ok(()));
 }
 
-/// Two nodes past their restart permit, both failed since; the first is on its rollback.
+/// Returns a state with two nodes past their restart permits, and their names. The first has failed
+/// and has a rollback grant.
 fn two_failed() -> (State, NodeName, NodeName) {
     let mut setting = plain(5);
     setting.strategy.max_unavailable = 2;
@@ -36,7 +38,10 @@ fn two_failed() -> (State, NodeName, NodeName) {
     };
     world.run_until(PLAN_MS, |world| found(&world.oracle.state).is_some());
     let Some(names) = found(&world.oracle.state) else {
-        panic!("no two are in hand\n{}", story(&world));
+        panic!(
+            "two nodes were never in progress at once\n{}",
+            story(&world)
+        );
     };
     let mut state = world.oracle.state.clone();
     fails(&mut state, &names[0]);
@@ -44,6 +49,7 @@ fn two_failed() -> (State, NodeName, NodeName) {
     (state, names[0].clone(), names[1].clone())
 }
 
+/// Asserts that the plan has failed and asks for an operator.
 fn ended(state: &State) {
     let plan = state.plans.values().next().expect("it is there");
     assert_eq!(plan.status, Status::Failed, "{:?}", plan.detail);
@@ -58,20 +64,26 @@ fn ended(state: &State) {
     );
 }
 
-/// Found by seed 301112 and five more: the other one had failed and held its slot, and the plan waited for it until
-/// its deadline, though nothing more was to be done there.
+/// The second node has also failed and still holds its slot. Nothing more will happen on it, so the
+/// plan must not wait for it until the deadline.
 #[test]
 fn another_failed_node_does_not_hold_up_the_end() {
     let (mut state, first, second) = two_failed();
     fails(&mut state, &first);
-    let plan = state.live_plan().expect("the second is at work");
+    let plan = state
+        .live_plan()
+        .expect("the second node is still in progress");
     assert_eq!(plan.status, Status::RollingBack);
     fails(&mut state, &second);
-    assert!(state.nodes[&second].slot.is_some(), "its host has not said");
+    assert!(
+        state.nodes[&second].slot.is_some(),
+        "its host has not reported a result"
+    );
     ended(&state);
 }
 
-/// Found by seed 109298: the other one had given its rollback back, and would only be taken again.
+/// The second node's host has returned its rollback grant and is only waiting for a new one. The
+/// plan must not wait for it either.
 #[test]
 fn nor_does_one_that_would_be_taken_again() {
     let (mut state, first, second) = two_failed();
@@ -93,8 +105,11 @@ fn nor_does_one_that_would_be_taken_again() {
         },
     });
     assert_eq!(by(&mut state, node.member, gives_back), Ok(()));
-    assert!(state.nodes[&second].slot.is_some(), "it is sick");
-    let status = &state.live_plan().expect("it goes on").nodes[&second].status;
+    assert!(
+        state.nodes[&second].slot.is_some(),
+        "an unhealthy node keeps its slot"
+    );
+    let status = &state.live_plan().expect("the plan is still active").nodes[&second].status;
     assert!(matches!(status, progress::Status::RollingBack { .. }));
     fails(&mut state, &first);
     ended(&state);

@@ -1,4 +1,5 @@
-//! I22 and SPEC §6: voters, or databases, without a quorum, for less than the grace and for more.
+//! I22: outages in which the Raft voters or the databases have no quorum. An outage within the
+//! grace period must not affect the plan, and a longer one rolls it back.
 
 use aegis_updates::base::ids::MemberId;
 use aegis_updates::base::limits::RUN_STEP_MAX;
@@ -11,7 +12,7 @@ use super::{PLAN_MS, after_silence, begun, ends, starts, story, three, until_in}
 use crate::setting::plain;
 use crate::world::World;
 
-/// Freezes two of three daemons in a step of some node, for so long.
+/// Runs until some node is in `step`, then freezes two of the three daemons for `lasts_ms`.
 fn outage(step: Step, lasts_ms: u64) -> World {
     let mut world = three(2);
     until_in(&mut world, step);
@@ -41,27 +42,29 @@ fn an_outage_beyond_the_grace_takes_everything_back() {
     }
 }
 
-/// Found by seeds 701703 and 703266 of the replay: each new leader counted from before the last one's election, so that
-/// two outages below the grace made one above it.
+/// A new leader must measure an outage from the previous leader's election at the earliest.
+/// Otherwise two outages within the grace period add up to one that exceeds it.
 #[test]
 fn two_leaders_that_die_one_after_the_other_are_no_loss_of_quorum() {
     two_outages(|term| term.opened);
 }
 
-/// Found by seed 60184 of the chaos net: the first of them died after its election and before it could say so.
+/// An election proves that there was a quorum, even if the new leader stops before it commits
+/// `OpenTerm`.
 #[test]
 fn a_leader_that_dies_before_it_opens_its_term_had_a_quorum() {
     two_outages(|_| true);
 }
 
-/// Both are below the grace and together above it. The second begins once the new term is that far.
+/// Causes two outages that are each shorter than the grace period, but longer in total. The second
+/// starts as soon as the new term satisfies `is_ready`.
 fn two_outages(is_far: impl Fn(&Term) -> bool) {
     let mut world = three(2);
     until_in(&mut world, Step::Soaking);
     let grace_ms = world.setting.grace_ms;
     for _ in 0..2 {
         let term = world.oracle.state.head.term.number;
-        let leader = world.log.leader.expect("somebody leads");
+        let leader = world.log.leader.expect("there is a leader");
         let until_ms = world.now + grace_ms * 6 / 10;
         for member in (1..=3).map(MemberId) {
             let longer_ms = if member == leader { 2_500 } else { 0 };
@@ -77,8 +80,8 @@ fn two_outages(is_far: impl Fn(&Term) -> bool) {
     assert_eq!(starts(&world), [2, 2, 2], "{}", story(&world));
 }
 
-/// Found by seed 115550 and four more: across a boot the wall clock told how long nothing had been appended, and one that
-/// was set forward told of an outage that never was.
+/// If the wall clock measured the time without entries across a reboot, a clock that was set
+/// forward would indicate an outage that never happened.
 #[test]
 fn a_clock_set_forward_across_a_boot_is_no_outage() {
     let mut world = three(2);
@@ -100,19 +103,21 @@ fn a_clock_set_forward_across_a_boot_is_no_outage() {
     );
 }
 
-/// Found on real daemons: a leader that was frozen with the others made an entry as it woke, and lost its term before
-/// its next tick could tell how long nothing had been applied.
+/// A leader that was frozen with the other members can append one entry when it wakes, and lose its
+/// term before its next tick. Any entry must therefore be able to reveal the outage, not only a
+/// tick.
 #[test]
 fn a_silence_beyond_the_grace_is_told_by_whatever_entry_comes_after_it() {
     let mut world = three(2);
     until_in(&mut world, Step::Soaking);
     let live = world.oracle.state.clone();
     let grace_ms = world.setting.grace_ms;
-    let leader = live.head.term.leader.expect("somebody leads");
+    let leader = live.head.term.leader.expect("there is a leader");
     let noticed = |elapsed_ms: u64, opened: bool| {
         let mut state = live.clone();
         state.head.term.opened = opened;
-        // The entry itself is refused: a term is opened once.
+        // If the term is already open, this command is rejected, but its entry still reveals the
+        // outage.
         let again = Command::OpenTerm(OpenTerm { idle_ms: None });
         let refused = after_silence(&mut state, elapsed_ms, leader, again);
         assert_eq!(refused.is_err(), opened);
@@ -125,25 +130,26 @@ fn a_silence_beyond_the_grace_is_told_by_whatever_entry_comes_after_it() {
     assert!(!noticed(grace_ms, true));
     assert!(
         !noticed(grace_ms + 1, false),
-        "the opening has a measure of its own"
+        "OpenTerm measures the outage separately"
     );
 
     ends(&mut world, &Status::Completed);
     let mut over = world.oracle.state.clone();
     let before = over.plans.clone();
-    let leader = over.head.term.leader.expect("somebody leads");
+    let leader = over.head.term.leader.expect("there is a leader");
     let tick = Command::Tick(Tick { previous_ms: 0 });
     assert_eq!(after_silence(&mut over, grace_ms + 1, leader, tick), Ok(()));
-    assert_eq!(over.plans, before, "no plan was live");
+    assert_eq!(over.plans, before, "no plan was active");
 }
 
-/// Found by seed 1035539: a leader went on stamping what it could not commit, and all of that time was `run` time once it
-/// was applied. Then a host was called late whose word had been on its way through the outage.
+/// A leader without a quorum keeps timestamping entries that it cannot commit. If that time counted
+/// as run time once they are applied, a host whose report was delayed by the outage would be failed
+/// for a timeout.
 #[test]
 fn run_time_nearly_stands_still_in_an_outage() {
     let mut world = three(2);
     until_in(&mut world, Step::Soaking);
-    let leader = world.log.leader.expect("somebody leads");
+    let leader = world.log.leader.expect("there is a leader");
     let (before_ms, lasts_ms) = (world.oracle.state.run_ms(), 5_000);
     let until_ms = world.now + lasts_ms;
     for member in (1..=3).map(MemberId).filter(|member| *member != leader) {
@@ -165,8 +171,9 @@ fn run_time_nearly_stands_still_in_an_outage() {
     assert!(passed_ms <= may_ms, "{passed_ms} ms\n{}", story(&world));
 }
 
-/// Two of four hosts are silent for longer than the grace, and their databases served all the while. These then fail for
-/// less than the grace: it was counted from when the hosts fell silent.
+/// Two of four daemons are unreachable for longer than the grace period while their databases keep
+/// serving. The databases then fail for less than the grace period. The loss must be measured from
+/// their last healthy probe, not from when the daemons became unreachable.
 #[test]
 fn a_loss_of_databases_begins_when_a_look_last_found_them_serving() {
     let mut world = begun(1, plain(4));
@@ -187,7 +194,7 @@ fn a_loss_of_databases_begins_when_a_look_last_found_them_serving() {
     ends(&mut world, &Status::Completed);
 }
 
-/// A loss is called, and its notice runs.
+/// Returns whether a quorum loss was reported and the plan's notice period has started.
 fn lost(world: &World) -> bool {
     let live = world.oracle.state.live_plan();
     live.is_some_and(|plan| plan.notice_until_run_ms.is_some())

@@ -1,5 +1,5 @@
-//! A host that could not report for long drops what tells only where it is, and keeps its answer: the answer is
-//! then the first that the log hears of the generation.
+//! A host that cannot report for a long time drops its progress reports and keeps only its result.
+//! The cluster must accept that result even though it is the first report of the generation.
 
 use aegis_updates::fleet::observation::{Answer, Observation, Report};
 use aegis_updates::machine::commands::Command;
@@ -13,7 +13,7 @@ fn an_answer_without_its_steps_is_believed() {
     let live = world.run_until(PLAN_MS, |world| world.oracle.state.live_plan().is_some());
     assert!(live, "{}", story(&world));
     let mut state = world.oracle.state.clone();
-    let plan = state.live_plan().expect("it is live").clone();
+    let plan = state.live_plan().expect("a plan is active").clone();
     let (name, progress) = plan.nodes.iter().next().expect("it has nodes");
     assert_eq!(progress.status, Status::Pending);
     let node = &state.nodes[name];

@@ -1,4 +1,4 @@
-//! Nothing goes wrong: followers first, the leader's node last, one restart each.
+//! A rolling update without faults restarts each database once, and updates the leader's node last.
 
 use aegis_updates::plans::plan::Status;
 
@@ -10,7 +10,7 @@ fn a_plain_roll_ends_completed_with_one_restart_each() {
         let mut world = three(seed);
         ends(&mut world, &Status::Completed);
         assert_eq!(starts(&world), [2, 2, 2], "{}", story(&world));
-        // Member 1 led when the plan began.
+        // Member 1 was the leader when the plan started.
         let changed = |number: usize| {
             world
                 .truth

@@ -1,4 +1,5 @@
-//! A host reboots between its swap and its start, and whoever keeps the database starts what is installed.
+//! A host reboots after swapping the binary and before starting it. At boot, a process manager
+//! would normally start whichever binary is installed.
 
 use aegis_updates::plans::plan::Status;
 
@@ -6,7 +7,8 @@ use super::{PLAN_MS, begun, ends, story};
 use crate::setting::plain;
 use crate::world::World;
 
-/// Found by seed 9469: in a hard fork it ran beside the old release. Its neighbour: it changed data that were not copied yet.
+/// The new binary must not start at boot in two cases. In a hard fork, it would run beside the old
+/// release. With a data-directory copy, it would change data that has not been copied yet.
 #[test]
 fn a_release_does_not_start_before_its_turn() {
     for hard_fork in [true, false] {

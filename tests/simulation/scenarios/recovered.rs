@@ -1,4 +1,5 @@
-//! SPEC §6: a node that got its slot for being unhealthy, and recovered, needs an ordinary slot.
+//! An unhealthy node is rolled back without waiting for a free slot. If it recovers first, it needs
+//! an ordinary slot that counts against `max_unavailable`.
 
 use aegis_updates::base::failure::Class;
 use aegis_updates::base::ids::NodeName;
@@ -12,9 +13,9 @@ use aegis_updates::plans::progress::{Status, Step};
 use super::{PLAN_MS, begun, by, by_the_leader, story, taken_back};
 use crate::setting::plain;
 
-/// Found by seed 110177: a node was rolled back as unhealthy beside the one in hand, its host found it recovering and
-/// answered so while it was not healthy yet, which kept its slot. On that slot it was taken as a healthy node, and
-/// two were down by plan where one may be.
+/// A node gets a slot for being unhealthy while another node is being updated. Its host reports
+/// that it is recovering, and it keeps the slot because it is not healthy yet. Rolling it back as a
+/// healthy node on that slot would take down two nodes where only one may be down.
 #[test]
 fn a_recovered_node_waits_for_an_ordinary_slot() {
     let mut world = begun(1, plain(5));
@@ -32,13 +33,13 @@ fn a_recovered_node_waits_for_an_ordinary_slot() {
     world.run_until(PLAN_MS, |world| found(&world.oracle.state).is_some());
     let Some((held, sick)) = found(&world.oracle.state) else {
         panic!(
-            "nobody is in hand beside one that is done\n{}",
+            "no node is soaking while another is updated\n{}",
             story(&world)
         );
     };
     let mut state = world.oracle.state.clone();
     let fails = Command::FailNode(FailNode {
-        plan: state.live_plan().expect("it is live").id,
+        plan: state.live_plan().expect("a plan is active").id,
         node: sick.clone(),
         after: state.nodes[&sick].generation,
         class: Class::HealthGateFailed,
@@ -67,14 +68,15 @@ fn a_recovered_node_waits_for_an_ordinary_slot() {
         matches!(&refused, Err(Refusal::GateShut { blocked }) if blocked.gate == Gate::Slot),
         "{refused:?}"
     );
-    // Unhealthy again, it waits for nobody.
+    // If it is unhealthy again, it does not have to wait.
     assert_eq!(back(&mut state.clone(), &sick, true), Ok(()));
-    // With the other's slot free, its own is as good as any.
+    // Once the other node's slot is free, its own slot fits in the budget.
     state.nodes.get_mut(&held).expect("it is there").slot = None;
     assert_eq!(back(&mut state, &sick, false), Ok(()));
 }
 
-/// A rollback of `node`, marked or not, on the evidence that all the others are healthy.
+/// Applies a rollback grant for `node`. Its samples show all nodes as healthy, except `node` if the
+/// grant is `marked`.
 fn back(state: &mut State, node: &NodeName, marked: bool) -> Result<(), Refusal> {
     taken_back(state, node, marked, |name| !marked || name != node)
 }

@@ -1,4 +1,5 @@
-//! An operator takes a slot from a host that cannot answer.
+//! `node release-slot`, with which an operator frees the slot (the right to be down) of a node
+//! whose host is unreachable.
 
 use aegis_updates::base::failure::Class;
 use aegis_updates::base::ids::{NodeName, PlanId};
@@ -12,8 +13,8 @@ use aegis_updates::plans::strategy::OnNodeFailure;
 use super::{PLAN_MS, by_the_leader, ends, story, three};
 use crate::world::World;
 
-/// Found by seed 1660: the node had been taken and not begun; after the release it stayed `Updating` with nobody at
-/// work, and the rollback waited for it until its deadline.
+/// The node has a grant but no permit when its slot is released. If it stayed `Updating` with no
+/// host working on it, the rollback would wait for it until the deadline.
 #[test]
 fn a_released_node_that_never_began_holds_up_no_rollback() {
     let (_, mut state, plan, node) = granted(|node| !node.permitted);
@@ -27,14 +28,18 @@ fn a_released_node_that_never_began_holds_up_no_rollback() {
     assert_eq!(state.plans[&plan].status, Status::RolledBack);
 }
 
-/// Found by seed 104172: it had been begun by an earlier take, which it gave back. A rollback of another node waited for
-/// it until its deadline, and said of nobody that it was not rolled back.
+/// The node had a permit under an earlier grant, which its host returned. The rollback of another
+/// node must not wait for it until the deadline.
 #[test]
 fn a_released_node_holds_up_no_rollback_of_another() {
     let (_, mut state, plan, node) = granted(|node| !node.permitted);
-    let strategy = &mut state.plans.get_mut(&plan).expect("it is live").strategy;
+    let strategy = &mut state
+        .plans
+        .get_mut(&plan)
+        .expect("the plan exists")
+        .strategy;
     strategy.on_node_failure = OnNodeFailure::RollbackNode;
-    let progress = &mut state.plans.get_mut(&plan).expect("it is live").nodes;
+    let progress = &mut state.plans.get_mut(&plan).expect("the plan exists").nodes;
     progress.get_mut(&node).expect("it is there").permitted = true;
     released(&mut state, &node);
     let status = state.plans[&plan].nodes[&node].status.clone();
@@ -43,7 +48,8 @@ fn a_released_node_holds_up_no_rollback_of_another() {
     assert!(state.plans[&plan].status.is_final());
 }
 
-/// Past its boundary it may run either binary: the plan does not wait for it, and names it.
+/// After its commit point (the restart permit), the node may be running either binary. The plan
+/// does not wait for it, but names it in the result.
 #[test]
 fn one_released_past_its_boundary_is_named() {
     let (_, mut state, plan, node) = granted(|node| !node.permitted);
@@ -53,9 +59,13 @@ fn one_released_past_its_boundary_is_named() {
         kind: PermitKind::Restart,
         attempt: 2,
     });
-    let strategy = &mut state.plans.get_mut(&plan).expect("it is live").strategy;
+    let strategy = &mut state
+        .plans
+        .get_mut(&plan)
+        .expect("the plan exists")
+        .strategy;
     strategy.on_node_failure = OnNodeFailure::RollbackNode;
-    let progress = &mut state.plans.get_mut(&plan).expect("it is live").nodes;
+    let progress = &mut state.plans.get_mut(&plan).expect("the plan exists").nodes;
     progress.get_mut(&node).expect("it is there").permitted = true;
     released(&mut state, &node);
     another_fails(&mut state, plan, &node);
@@ -68,7 +78,7 @@ fn one_released_past_its_boundary_is_named() {
     );
 }
 
-/// Its host comes back after all: the plan takes it again, and ends.
+/// If the host comes back after all, the node gets a new grant and the plan completes.
 #[test]
 fn a_node_released_past_its_boundary_is_taken_again_when_its_host_is_heard() {
     let mut world = three(1);
@@ -79,7 +89,7 @@ fn a_node_released_past_its_boundary_is_taken_again_when_its_host_is_heard() {
     };
     world.run_until(PLAN_MS, |world| bound(world).is_some());
     let Some((member, node)) = bound(&world) else {
-        panic!("nobody began\n{}", story(&world));
+        panic!("no node reached its commit point\n{}", story(&world));
     };
     let now_ms = world.now;
     world.power_off(member, now_ms + 10_000);
@@ -93,6 +103,7 @@ fn a_node_released_past_its_boundary_is_taken_again_when_its_host_is_heard() {
     ends(&mut world, &Status::Completed);
 }
 
+/// Runs until a node that matches `kind` has a grant and has not reported a step yet.
 fn granted(kind: impl Fn(&Progress) -> bool) -> (World, State, PlanId, NodeName) {
     let mut world = three(1);
     let granted = |world: &World| {
@@ -104,7 +115,7 @@ fn granted(kind: impl Fn(&Progress) -> bool) -> (World, State, PlanId, NodeName)
     };
     world.run_until(PLAN_MS, |world| granted(world).is_some());
     let Some((plan, node)) = granted(&world) else {
-        panic!("nobody was taken\n{}", story(&world));
+        panic!("no node got a grant\n{}", story(&world));
     };
     let state = world.oracle.state.clone();
     (world, state, plan, node)
@@ -120,10 +131,11 @@ fn released(state: &mut State, node: &NodeName) {
     assert!(state.nodes[node].slot.is_none());
 }
 
-/// Some other node, updated before, is found ill, and is back by its host's word.
+/// Marks a node other than `besides` as updated and then fails it as unhealthy. Its host still
+/// reports the old binary, so it counts as rolled back at once.
 fn another_fails(state: &mut State, plan: PlanId, besides: &NodeName) {
     let name = {
-        let live = state.plans.get_mut(&plan).expect("it is live");
+        let live = state.plans.get_mut(&plan).expect("the plan exists");
         let mut others = live.nodes.iter_mut().filter(|(name, _)| *name != besides);
         let (name, progress) = others.next().expect("there are three");
         progress.status = progress::Status::Updated;

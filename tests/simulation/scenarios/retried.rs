@@ -1,4 +1,5 @@
-//! A node that an operator has tried again, overtaken by a rollback that is not its own.
+//! A rollback starts while a node that an operator retried is still waiting for its second attempt,
+//! or after that attempt.
 
 use std::collections::BTreeSet;
 
@@ -16,8 +17,9 @@ use aegis_updates::plans::strategy::OnNodeFailure;
 use super::{begun, by, by_the_leader, story, three, until_in};
 use crate::setting::plain;
 
-/// Found by seed 1499: a failed node on the new binary was to be tried again when another one failed; only that one was
-/// rolled back, and the plan was called `RolledBack` with the first still on the new release.
+/// A failed node on the new binary is waiting for its retry when another node fails, and only that
+/// other node is rolled back. The plan must not end `RolledBack`, because the first node still runs
+/// the new release.
 #[test]
 fn a_node_that_waits_on_the_new_binary_is_left_there_and_said() {
     let mut world = three(1);
@@ -43,7 +45,7 @@ fn a_node_that_waits_on_the_new_binary_is_left_there_and_said() {
     let plan = state
         .live_plan()
         .map(|plan| plan.id)
-        .expect("a plan is live");
+        .expect("a plan is active");
     let live = state.plans.get_mut(&plan).expect("it is there");
     let updated: Vec<_> = live
         .nodes
@@ -73,7 +75,8 @@ fn a_node_that_waits_on_the_new_binary_is_left_there_and_said() {
     );
 }
 
-/// The node's own host says this of its newest generation, with the plan's binary running, healthy.
+/// Applies `report` from the node's host for its newest generation, with the plan's binary running
+/// and healthy.
 fn says(state: &mut State, name: &NodeName, report: Report) -> Result<(), Refusal> {
     let node = &state.nodes[name];
     let target = state.live_plan().and_then(|plan| plan.target_of(name));
@@ -93,8 +96,8 @@ fn says(state: &mut State, name: &NodeName, report: Report) -> Result<(), Refusa
     by(state, node.member, Command::Observe(observation))
 }
 
-/// Its soak failed, it was tried again, and its preflight found the plan's own binary running, healthy: rolled back
-/// later, it "went back" to that.
+/// The node fails its soak and is retried, so its second preflight finds the plan's own binary
+/// running and healthy. That binary must not replace the original rollback target.
 #[test]
 fn a_node_tried_again_goes_back_to_what_it_ran_before_the_plan() {
     let mut setting = plain(3);
@@ -102,13 +105,16 @@ fn a_node_tried_again_goes_back_to_what_it_ran_before_the_plan() {
     let mut world = begun(1, setting);
     until_in(&mut world, Step::Soaking);
     let mut state = world.oracle.state.clone();
-    let plan = state.live_plan().expect("a plan is live").clone();
+    let plan = state.live_plan().expect("a plan is active").clone();
     let soaks = progress::Status::Updating {
         step: Some(Step::Soaking),
     };
     let soaking = plan.nodes.iter().find(|(_, node)| node.status == soaks);
     let (node, before) = soaking.expect("a node soaks");
-    let old = before.rollback_target.clone().expect("it has one");
+    let old = before
+        .rollback_target
+        .clone()
+        .expect("the node has a rollback target");
     let new = plan.target_of(node).expect("the plan has a target");
     assert_ne!(old, new);
 
@@ -166,8 +172,9 @@ fn a_node_tried_again_goes_back_to_what_it_ran_before_the_plan() {
     assert_eq!(goal, Some(wanted));
 }
 
-/// Found by seed 2740: the new binary does not start, the node was to be tried again, and the plan was rolled back:
-/// with its database down it counted as one that had never moved, and kept its slot until `rollback_deadline`.
+/// The new binary does not start, an operator retries the node, and then the plan is rolled back.
+/// With its database down, the node must not count as untouched, or it would keep its slot until
+/// `rollback_deadline`.
 #[test]
 fn a_node_down_on_the_new_binary_that_was_to_be_tried_again_goes_back() {
     let mut setting = plain(3);
@@ -175,7 +182,7 @@ fn a_node_down_on_the_new_binary_that_was_to_be_tried_again_goes_back() {
     let mut world = begun(1, setting);
     until_in(&mut world, Step::Verifying);
     let mut state = world.oracle.state.clone();
-    let plan = state.live_plan().expect("a plan is live").clone();
+    let plan = state.live_plan().expect("a plan is active").clone();
     let verifies = progress::Status::Updating {
         step: Some(Step::Verifying),
     };
@@ -216,7 +223,7 @@ fn a_node_down_on_the_new_binary_that_was_to_be_tried_again_goes_back() {
     let status = &state.plans[&plan].nodes[name].status;
     assert!(
         matches!(status, progress::Status::Failed { .. }),
-        "{}: nobody would take it back",
+        "{}: the node would never be rolled back",
         status.name()
     );
 }

@@ -1,4 +1,6 @@
-//! What an operator reads in ten situations, as a file that people read: `screens.txt` beside this one.
+//! Golden test of the CLI's output in ten simulated situations. The expected output is in
+//! `screens.txt`, which is meant to be reviewed by reading it. Run with `UPDATE=1` to regenerate
+//! it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,17 +34,18 @@ const GOLDEN: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
     "/tests/simulation/scenarios/screens.txt"
 );
-/// A terminal's.
+/// The terminal width that the output must fit.
 const WIDTH: usize = 100;
 
-/// What the leader would answer now, or a member that knows of none.
+/// Builds the status summary that the leader would return now. If `has_leader` is false, builds
+/// that of a member that knows of no leader.
 fn summary(world: &World, has_leader: bool) -> Summary {
-    let leader = world.log.leader.expect("somebody leads");
+    let leader = world.log.leader.expect("there is a leader");
     let view = world.view(leader);
     let state = &world.member(leader).state;
     let me = &world.member(leader).name;
     let hosts = view.hosts.clone().into_iter().map(|(name, host)| {
-        // Without a quorum no other daemon answers.
+        // Without a quorum, no other daemon responds.
         let answers = has_leader || name == *me;
         let host = answers.then(|| HostView::from(host));
         (name, host.unwrap_or_default())
@@ -62,6 +65,7 @@ fn summary(world: &World, has_leader: bool) -> Summary {
     Summary::of(&reading, seen)
 }
 
+/// Renders the output of `status` and of each other command that applies in this situation.
 fn shown(world: &World, has_leader: bool) -> String {
     let summary = summary(world, has_leader);
     let mut lines = screen(&summary, false);
@@ -85,9 +89,9 @@ fn shown(world: &World, has_leader: bool) -> String {
     lines.join("\n")
 }
 
-/// What `roll` says before it asks, or refuses.
+/// Renders the confirmation prompt of `roll`, or its error.
 fn asked_to_roll(world: &World) -> Vec<String> {
-    let leader = world.log.leader.expect("somebody leads");
+    let leader = world.log.leader.expect("there is a leader");
     let (state, view) = (&world.member(leader).state, world.view(leader));
     let release = plain(3).asked[1].clone();
     let version = release.version.to_string();
@@ -112,7 +116,8 @@ fn asked_to_roll(world: &World) -> Vec<String> {
         .collect()
 }
 
-/// As the server leaves out what another record says.
+/// Renders `journal list --limit 6`. Like the server, this omits records that only repeat another
+/// record.
 fn listed(world: &World) -> Vec<String> {
     let records = world.oracle.journal.iter().rev();
     let told = records.filter(|record| record.fact.sentence().is_some());
@@ -121,7 +126,7 @@ fn listed(world: &World) -> Vec<String> {
     lines.lines().map(str::to_owned).collect()
 }
 
-/// What `watch` prints of the first plan where no terminal is.
+/// Renders what `watch` prints for the first plan if its output is not a terminal.
 fn as_lines(world: &World) -> String {
     let mut teller = Teller::default();
     let records = world.oracle.journal.iter().map(Record::from);
@@ -130,7 +135,8 @@ fn as_lines(world: &World) -> String {
     lines.join("\n")
 }
 
-/// The first plan, when a watch of it would end.
+/// Returns the first plan if `watch` would have exited, that is, if the plan has ended or is
+/// paused.
 fn ended(world: &World) -> Option<Plan> {
     let state = &world.oracle.state;
     let plan = state.plans.values().next()?;
@@ -143,7 +149,7 @@ fn pass(world: &mut World, ms: u64) {
     assert!(!world.oracle.is_broken());
 }
 
-/// Its first release is good but on one node.
+/// Returns a setting with one release, which never becomes healthy on the third node.
 fn with_a_bad_node(on_node_failure: OnNodeFailure) -> Setting {
     let mut setting = plain(3);
     let bad = BTreeMap::from([(2, Behaviour::NeverHealthy)]);
@@ -153,7 +159,8 @@ fn with_a_bad_node(on_node_failure: OnNodeFailure) -> Setting {
     setting
 }
 
-/// One release, and from a moment on nobody types anything: what is down stays down.
+/// Returns a setting with one release and a short fault phase. After that phase the simulated
+/// operator does nothing, so whatever a test takes down stays down.
 fn one_release() -> Setting {
     let mut setting = plain(3);
     setting.asked.truncate(1);
@@ -220,7 +227,7 @@ fn paused_by_silence() -> World {
     setting.strategy.on_unreachable = OnUnreachable::Pause;
     let mut world = begun(1, setting);
     assert!(world.run_until(PLAN_MS, |world| world.now > 12_000));
-    let leader = world.log.leader.expect("somebody leads");
+    let leader = world.log.leader.expect("there is a leader");
     let mut others = world.members.iter().map(|member| member.id);
     let silent = others.rfind(|id| *id != leader).expect("there are three");
     let until = world.now + 3_600_000;
@@ -233,7 +240,7 @@ fn paused_by_silence() -> World {
 
 fn drifted() -> World {
     let mut world = done();
-    let leader = world.log.leader.expect("somebody leads");
+    let leader = world.log.leader.expect("there is a leader");
     let state = &mut world.member_mut(leader).state;
     let name = "n2".parse().expect("a name");
     let node = state.nodes.get_mut(&name).expect("it is there");
@@ -244,7 +251,7 @@ fn drifted() -> World {
 
 fn just_restarted() -> World {
     let mut world = done();
-    let leader = world.log.leader.expect("somebody leads");
+    let leader = world.log.leader.expect("there is a leader");
     let now = world.now;
     let lead = world.member_mut(leader).lead.as_mut().expect("it leads");
     lead.known.clear();
@@ -291,11 +298,11 @@ fn status_verdict_and_the_rest_in_ten_situations() {
     let golden = std::fs::read_to_string(GOLDEN).unwrap_or_default();
     assert!(
         text == golden,
-        "the screens have changed; read them, then UPDATE=1 keeps them:\n{text}"
+        "the output has changed; review it, then accept it with UPDATE=1:\n{text}"
     );
 }
 
-/// 50 lines for three nodes, who leads eleven times, each step of a way back twice.
+/// The output must stay short: no leader changes, and no step printed twice for the same operation.
 #[test]
 fn watch_lines_tell_each_step_once_and_nothing_else() {
     let text = as_lines(&gone_back());
@@ -303,7 +310,7 @@ fn watch_lines_tell_each_step_once_and_nothing_else() {
     let steps: Vec<&str> = lines.filter(|line| !line.trim().is_empty()).collect();
     for (number, step) in steps.iter().enumerate() {
         let is_told_before = steps.iter().take(number).any(|before| before == step);
-        // A node that goes back takes the same steps again, after it was said to go back.
+        // A node that is rolled back goes through the same steps a second time.
         let again = steps.iter().filter(|other| *other == step).count();
         assert!(!is_told_before || again == 2, "{step}\n{text}");
         assert!(!step.ends_with(" became the leader"), "{text}");
@@ -311,11 +318,11 @@ fn watch_lines_tell_each_step_once_and_nothing_else() {
     assert!(steps.len() <= 40, "{} lines:\n{text}", steps.len());
 }
 
-/// Words of this program's insides, which say nothing at night.
+/// Internal terms mean nothing to an on-call operator, so they must not appear in the output.
 #[test]
 fn unneeded_words_are_on_no_screen() {
     let text = std::fs::read_to_string(GOLDEN)
-        .expect("it is kept")
+        .expect("screens.txt exists")
         .to_lowercase();
     let unneeded = [
         "plaintext",
@@ -336,7 +343,8 @@ fn unneeded_words_are_on_no_screen() {
     }
 }
 
-/// While the way back ran, `rollback` asked again, and was then refused because of that very plan.
+/// If `rollback` is run during a rollback, it must find the running plan. Otherwise it would ask
+/// for confirmation and then be rejected because of that plan.
 #[test]
 fn rollback_typed_again_shows_the_way_back_that_runs() {
     let mut world = done();

@@ -1,4 +1,5 @@
-//! A release that takes most databases down after its plan was Completed: only the rollback heals them.
+//! A release makes most databases unhealthy after its plan has completed, and only a rollback can
+//! restore them.
 
 use aegis_updates::base::ids::{MemberId, PlanId};
 use aegis_updates::machine::state::State;
@@ -7,14 +8,15 @@ use aegis_updates::plans::plan::Status;
 use super::{PLAN_MS, begun, ends, story};
 use crate::setting::plain;
 
-/// The plan of kind rollback ran under an update's gates: it waited for databases that only it would heal.
+/// A rollback plan must not use the safety checks of an update. It would wait forever for databases
+/// that only the rollback can make healthy.
 #[test]
 fn the_way_back_does_not_wait_for_databases_that_only_it_heals() {
     let mut setting = plain(3);
     setting.asked.truncate(1);
     let mut world = begun(1, setting);
     ends(&mut world, &Status::Completed);
-    // Whatever is ill when faults end is healed.
+    // The simulation heals every database when its fault phase ends, so wait for that first.
     let faults_end_ms = world.setting.faults_end_ms;
     world.run_until(PLAN_MS, |world| world.now > faults_end_ms);
     for member in [MemberId(2), MemberId(3)] {
@@ -28,7 +30,7 @@ fn the_way_back_does_not_wait_for_databases_that_only_it_heals() {
     let done = world.run_until(PLAN_MS, |world| {
         rollback_target(&world.oracle.state).is_some_and(|status| status.is_final())
     });
-    assert!(done, "it did not end\n{}", story(&world));
+    assert!(done, "the rollback did not end\n{}", story(&world));
     let status = rollback_target(&world.oracle.state);
     assert_eq!(status, Some(Status::Completed), "{}", story(&world));
     for member in &world.members {

@@ -1,4 +1,5 @@
-//! A node that the plan has given up on.
+//! Nodes that a plan has skipped or failed must get no further permits, and must not obstruct a
+//! rollback.
 
 use aegis_updates::base::failure::Class;
 use aegis_updates::base::ids::NodeName;
@@ -14,7 +15,8 @@ use super::{PLAN_MS, begun, by, by_the_leader, story};
 use crate::setting::plain;
 use crate::world::World;
 
-/// A plan that goes on around a failed node, a node that was taken and not begun, and its drain permit.
+/// Runs a plan that pauses on failure until a node has a grant but no permit. Returns the state,
+/// the plan, the node and a command that accepts its drain permit.
 fn granted() -> (State, Plan, NodeName, Command) {
     let mut setting = plain(3);
     setting.strategy.on_node_failure = OnNodeFailure::Pause;
@@ -28,7 +30,7 @@ fn granted() -> (State, Plan, NodeName, Command) {
     };
     world.run_until(PLAN_MS, |world| found(world).is_some());
     let Some((plan, node)) = found(&world) else {
-        panic!("nobody was taken\n{}", story(&world));
+        panic!("no node got a grant\n{}", story(&world));
     };
     let state = world.oracle.state.clone();
     let permit = Permit {
@@ -51,7 +53,7 @@ fn refused(state: &State, node: &NodeName, permit: Command) {
     assert!(wrong, "{result:?}");
 }
 
-/// The operator's word ended the plan's interest in it; its host, that had not heard, was still let drain.
+/// The host may request its drain permit before it learns that an operator skipped the node.
 #[test]
 fn a_skipped_node_begins_nothing() {
     let (mut state, plan, node, permit) = granted();
@@ -65,7 +67,7 @@ fn a_skipped_node_begins_nothing() {
     refused(&state, &node, permit);
 }
 
-/// The leader has called it failed; the plan is paused by that, and an operator resumes it.
+/// The leader fails the node, which pauses the plan, and an operator resumes the plan.
 #[test]
 fn a_failed_node_begins_nothing() {
     let (mut state, plan, node, permit) = granted();
@@ -78,13 +80,14 @@ fn a_failed_node_begins_nothing() {
         seen_run_ms: None,
     });
     assert_eq!(by_the_leader(&mut state, fail), Ok(()));
-    // As an operator's resume leaves it, before what failed pauses it again.
+    // Reproduce the state right after a resume, before the failed node pauses the plan again.
     state.plans.get_mut(&plan.id).expect("it is there").status = plan.status;
     refused(&state, &node, permit);
 }
 
-/// Found by seed 136943: skipped before its preflight, tried again while another was in hand, and called failed since
-/// its host was silent. It had no binary to go back to, and taking it back raised the alarm of `internal`.
+/// A node can be skipped before its preflight, retried while another node is being updated, and
+/// then failed because its host is unreachable. It has no rollback target, so trying to roll it
+/// back would raise an `internal` alarm.
 #[test]
 fn a_node_that_never_said_where_it_goes_back_to_is_back_already() {
     let mut world = begun(1, plain(3));
@@ -98,14 +101,14 @@ fn a_node_that_never_said_where_it_goes_back_to_is_back_already() {
     world.run_until(PLAN_MS, |world| found(&world.oracle.state).is_some());
     let Some(node) = found(&world.oracle.state) else {
         panic!(
-            "nobody waits beside one that was permitted\n{}",
+            "no node is staged while another has a permit\n{}",
             story(&world)
         );
     };
     let mut state = world.oracle.state.clone();
-    let plan = state.live_plan().expect("it is live").id;
-    // As it stands while its host has said nothing yet.
-    let known = state.plans.get_mut(&plan).expect("it is live");
+    let plan = state.live_plan().expect("a plan is active").id;
+    // Reproduce the state before the host's first report.
+    let known = state.plans.get_mut(&plan).expect("the plan exists");
     let known = known.nodes.get_mut(&node).expect("it is there");
     (known.status, known.rollback_target) = (progress::Status::Pending, None);
     let host = state.nodes.get_mut(&node).expect("it is there");
@@ -119,7 +122,7 @@ fn a_node_that_never_said_where_it_goes_back_to_is_back_already() {
         seen_run_ms: None,
     });
     assert_eq!(by_the_leader(&mut state, fail), Ok(()));
-    let plan = state.live_plan().expect("others go back");
+    let plan = state.live_plan().expect("other nodes are rolling back");
     assert_eq!(plan.status, Status::RollingBack);
     assert_eq!(plan.nodes[&node].status, progress::Status::RolledBack);
 }

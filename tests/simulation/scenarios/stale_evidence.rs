@@ -1,5 +1,6 @@
-//! SPEC §4: a grant rests on the evidence that it recorded. What moved between decision and entry is judged anew
-//! when the entry is applied.
+//! The state can change between the leader's decision on a grant and its commit. The state machine
+//! must repeat the safety checks when it applies the grant, using the health samples recorded in
+//! it.
 
 use aegis_updates::base::ids::NodeName;
 use aegis_updates::machine::commands::{Command, RollBackPlan};
@@ -10,8 +11,9 @@ use aegis_updates::plans::progress::Status;
 
 use super::{PLAN_MS, by_the_leader, story, taken_back, three};
 
-/// Found by seed 412: a rollback was decided while its node held a slot, for which no count is asked; the slot
-/// was freed, and the entry passed as a grant of its own with one healthy database beside it.
+/// A node that holds a slot can be granted a rollback without the `min_available` check. If the
+/// slot is freed before the grant is applied, the check must run, or the rollback could leave too
+/// few healthy databases.
 #[test]
 fn a_rollback_decided_with_a_slot_is_counted_when_the_slot_is_gone() {
     let mut world = three(1);
@@ -22,7 +24,7 @@ fn a_rollback_decided_with_a_slot_is_counted_when_the_slot_is_gone() {
     };
     world.run_until(PLAN_MS, |world| updated(&world.oracle.state).is_some());
     let Some(node) = updated(&world.oracle.state) else {
-        panic!("nobody was updated\n{}", story(&world));
+        panic!("no node was updated\n{}", story(&world));
     };
     let state = turned(&world.oracle.state);
     assert!(judged(&state, &node, &["n1", "n2", "n3"]).is_ok());
@@ -33,10 +35,10 @@ fn a_rollback_decided_with_a_slot_is_counted_when_the_slot_is_gone() {
     );
 }
 
-/// The same state with its plan going back, and no slot held.
+/// Returns a copy of the state in which the plan is rolling back and no node holds a slot.
 fn turned(state: &State) -> State {
     let mut state = state.clone();
-    let plan = state.live_plan().expect("it is live").id;
+    let plan = state.live_plan().expect("a plan is active").id;
     by_the_leader(
         &mut state,
         Command::RollBackPlan(RollBackPlan {
@@ -45,14 +47,15 @@ fn turned(state: &State) -> State {
             data: Default::default(),
         }),
     )
-    .expect("a live plan turns");
+    .expect("an active plan can be rolled back");
     for node in state.nodes.values_mut() {
         node.slot = None;
     }
     state
 }
 
-/// An unmarked rollback of `node`, on the evidence that `healthy` are.
+/// Applies an ordinary (not `marked`) rollback grant for `node` to a copy of the state. Its samples
+/// show only the nodes in `healthy` as healthy.
 fn judged(state: &State, node: &NodeName, healthy: &[&str]) -> Result<(), Refusal> {
     taken_back(&mut state.clone(), node, false, |name| {
         healthy.contains(&name.as_str())

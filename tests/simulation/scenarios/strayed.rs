@@ -1,4 +1,4 @@
-//! I10: a node that is updated, and then found on another binary.
+//! I10: a node that was updated later reports a different binary.
 
 use aegis_updates::fleet::observation::{Database, Notice, Observation, Report};
 use aegis_updates::machine::commands::Command;
@@ -10,7 +10,8 @@ use aegis_updates::plans::strategy::OnNodeFailure;
 use super::{PLAN_MS, begun, by, story};
 use crate::setting::plain;
 
-/// A plan with one node updated and others not yet; that node then reports that it was rolled back while it was alone.
+/// Runs a plan until one node is updated. That node then reports that its host rolled it back while
+/// it had no quorum. Returns the resulting state and the node's status.
 fn went_back_alone(on_node_failure: OnNodeFailure) -> (State, progress::Status) {
     let mut setting = plain(3);
     setting.strategy.on_node_failure = on_node_failure;
@@ -22,10 +23,10 @@ fn went_back_alone(on_node_failure: OnNodeFailure) -> (State, progress::Status) 
     };
     world.run_until(PLAN_MS, |world| updated(&world.oracle.state).is_some());
     let Some((name, back)) = updated(&world.oracle.state) else {
-        panic!("nobody was updated\n{}", story(&world));
+        panic!("no node was updated\n{}", story(&world));
     };
     let mut state = world.oracle.state.clone();
-    let plan = state.live_plan().expect("it is live").id;
+    let plan = state.live_plan().expect("a plan is active").id;
     let node = state.nodes[&name].clone();
     let restored = Observation {
         node: name.clone(),
@@ -48,13 +49,21 @@ fn went_back_alone(on_node_failure: OnNodeFailure) -> (State, progress::Status) 
     (state, status)
 }
 
-/// Found by seeds 109185 and 200087: the plan went on, and was Completed with that node on its old binary.
+/// If the plan ignored the report, it would end `Completed` with that node on its old binary.
 #[test]
 fn a_node_that_went_back_alone_is_not_updated() {
     let (state, status) = went_back_alone(OnNodeFailure::RollbackAll);
     let plan = state.plans.values().next().expect("it is there");
-    assert_eq!(plan.status, Status::RolledBack, "nobody else was permitted");
-    assert_eq!(status, progress::Status::RolledBack, "it is back already");
+    assert_eq!(
+        plan.status,
+        Status::RolledBack,
+        "no other node had a permit"
+    );
+    assert_eq!(
+        status,
+        progress::Status::RolledBack,
+        "the node already runs its old binary"
+    );
     let (state, status) = went_back_alone(OnNodeFailure::Pause);
     let plan = state.live_plan().expect("it waits for an operator");
     assert!(matches!(plan.status, Status::Paused { .. }));

@@ -1,4 +1,5 @@
-//! Bad records of what several people or members agree on: approvals, releases, snapshots.
+//! Tests that the checks for approvals (I16), repository metadata and revocations (I17) and the
+//! write fence (I19) catch fabricated violations.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +17,8 @@ use crate::invariants::orders::{Holder, Orders};
 use crate::invariants::{i16, i17, i19};
 use crate::world::keys;
 
-/// Ann, Bob and Eve have keys. So have Olga, who made the plan, and Fred, whom she brought in.
+/// Returns a history with five approvers. Olga is the plan's author and issued Fred's token. Ann,
+/// Bob and Eve are independent of her.
 fn people() -> Orders {
     let mut orders = Orders::default();
     for who in ["ann", "bob", "eve", "olga", "fred"] {
@@ -157,7 +159,7 @@ fn i19_a_write_behind_the_fence_and_a_fence_that_stays_up() {
     assert_eq!(
         judged(i19::judge, &write, &state, &state, &[]),
         Ok(()),
-        "it went up after that"
+        "the fence was raised by this entry"
     );
     fenced(&mut state, 8);
     assert!(judged(i19::judge, &write, &state, &state, &[]).is_err());

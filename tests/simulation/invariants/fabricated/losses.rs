@@ -1,4 +1,5 @@
-//! Losses of the databases' quorum that are none, that are not told, and of which nothing comes.
+//! Tests that the `quorum_loss` checks catch a database quorum loss that is reported too early, not
+//! reported, or ignored by the plan.
 
 use aegis_updates::base::ids::PlanId;
 use aegis_updates::journal::fact::Fact;
@@ -21,7 +22,7 @@ const fn lost(healthy_ago_ms: u64, lost_for_ms: u64) -> Word {
     }
 }
 
-/// Three databases of which two must serve, and a grace of six seconds.
+/// The cluster has three databases, of which two must serve, and a grace period of six seconds.
 #[test]
 fn a_loss_told_too_early_or_not_at_all_and_a_take_while_it_lasts() {
     let world = world();
@@ -35,7 +36,10 @@ fn a_loss_told_too_early_or_not_at_all_and_a_take_while_it_lasts() {
     };
     let gone = [SERVES, lost(6_900, 6_001), lost(6_900, 6_001)];
     assert_eq!(judge(&state, gone, Some(&told)), Ok(()));
-    assert!(judge(&state, gone, None).is_err(), "it is told");
+    assert!(
+        judge(&state, gone, None).is_err(),
+        "the loss must be reported"
+    );
     for early in [
         [SERVES, SERVES, lost(9_000, 8_000)],
         [SERVES, lost(6_000, 5_500), lost(9_000, 8_000)],
@@ -49,7 +53,11 @@ fn a_loss_told_too_early_or_not_at_all_and_a_take_while_it_lasts() {
     assert_eq!(judge(&state, [SERVES; 3], Some(&update)), Ok(()));
     let plan = state.plans.get_mut(&PlanId(1)).unwrap();
     plan.notice_until_run_ms = Some(1);
-    assert_eq!(judge(&state, gone, None), Ok(()), "it has been told");
+    assert_eq!(
+        judge(&state, gone, None),
+        Ok(()),
+        "the loss is already reported"
+    );
 }
 
 #[test]

@@ -1,4 +1,5 @@
-//! Bad records of what people order: holds, windows, canaries, overrides, previews, caches, and who may say what.
+//! Tests that the checks catch violations of operator controls: holds, maintenance windows, canary
+//! nodes, overrides, previews, cache invalidations and authorization.
 
 use aegis_updates::access::principal::{Principal, Role};
 use aegis_updates::base::digest::Digest;
@@ -21,7 +22,8 @@ use crate::oracle::Step;
 const PLAN: PlanId = PlanId(1);
 type Rule = fn(&Step<'_>, &Orders) -> Result<(), String>;
 
-/// A cluster whose plan has staged everywhere, and a grant of n2.
+/// Returns a state whose plan is staged on every node, a grant for n2, and an empty command
+/// history.
 fn granted() -> (State, Command, Orders) {
     let world = world();
     let grant = grant(&world, 2, evidence([true; 3], 0));
@@ -58,7 +60,7 @@ fn a_grant_outside_its_window_or_too_late_in_it() {
             passes(windows::judge, &grant, &state, orders)
         })
     };
-    // One node takes 7.1 seconds, and there are three.
+    // Each of the three nodes is estimated to take 7.1 seconds.
     assert_eq!(at(&orders, [59, 60, 98, 99]), [false, true, true, false]);
     orders.begun.insert(PLAN);
     assert_eq!(at(&orders, [99, 112, 113, 120]), [true, true, false, false]);

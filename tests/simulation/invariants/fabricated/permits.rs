@@ -1,4 +1,5 @@
-//! Bad begins, takes of the removed, ways back that are none.
+//! Tests that the checks catch invalid permits, grants for removed members, and rollbacks that are
+//! wrong or wrongly rejected.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +20,7 @@ use crate::invariants::{i10, i21, members, permits};
 use crate::oracle::{Step, Times};
 use crate::world::World;
 
-/// The second node is taken to update, and begun.
+/// Returns a state in which n2 has an update grant and an open restart permit, and that permit.
 fn granted(world: &World) -> (State, Permit) {
     let mut state = world.oracle.state.clone();
     let plan = state.plans.get_mut(&PlanId(1)).unwrap();
@@ -94,7 +95,10 @@ fn a_begin_of_a_skipped_node_an_old_attempt_or_an_old_generation() {
     assert!(of(&permit, &overtaken, &after).is_err(), "an older attempt");
     let mut both = after.clone();
     both.nodes.get_mut(&name(2)).unwrap().open.push(newer);
-    assert!(of(&permit, &before, &both).is_err(), "two attempts count");
+    assert!(
+        of(&permit, &before, &both).is_err(),
+        "two attempts are open"
+    );
     let mut later = before.clone();
     let node = later.nodes.get_mut(&name(2)).unwrap();
     node.generation = node.generation.next();
