@@ -1,4 +1,6 @@
-//! What is shown with the real database, and what must come of each act.
+//! The default scenarios (acts) for the real `aegis-server`, and their expected outcomes: a
+//! successful roll, three bad releases, and two control runs that give the load balancer no time to
+//! react.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
@@ -16,22 +18,23 @@ use serde_json::json;
 
 use crate::files;
 
-/// Of the roll that counts.
+/// Minimum number of acknowledged writes during a full roll.
 const WRITES_MIN: usize = 1_000;
-/// Load, HAProxy, databases and daemons share one machine with all else.
+/// Kept low, because the load generator, HAProxy, the databases and the daemons share one machine.
 const RATE_MIN_PER_S: f64 = 100.0;
-/// Of acts that are over within seconds.
+/// Minimums for acts that finish within seconds.
 const REQUESTS_MIN_SHORT: usize = 200;
 const WRITES_MIN_SHORT: usize = 50;
 
+/// Runs all acts in order on one cluster.
 pub async fn play(cluster: &mut Cluster, new: &Release) -> Result<Vec<Act>, Error> {
     let path = |cluster: &Cluster, name: &str| cluster.directory().join(name);
     let mut acts = vec![roll(cluster, new).await?];
     let truncated = files::truncated(new, "0.9.1", &path(cluster, "truncated"))?;
-    let title = "a truncated file, under its own digest, stops at staging";
+    let title = "a truncated binary with a matching digest fails at staging";
     acts.push(refused(cluster, "b", title, &truncated).await?);
     let foreign = files::for_another_machine(new, "0.9.2", &path(cluster, "foreign"))?;
-    let title = "a file for another machine stops at staging";
+    let title = "a binary for another architecture fails at staging";
     acts.push(refused(cluster, "c", title, &foreign).await?);
     let misnamed = files::padded(new, "0.9.3", &path(cluster, "misnamed"))?;
     acts.push(wrong_version(cluster, &misnamed).await?);
@@ -41,17 +44,18 @@ pub async fn play(cluster: &mut Cluster, new: &Release) -> Result<Vec<Act>, Erro
     Ok(acts)
 }
 
-/// The roll that everything is about.
+/// Rolls the cluster to the new version. This is the main act.
 async fn roll(cluster: &mut Cluster, new: &Release) -> Result<Act, Error> {
     let before = cluster.installed.clone();
     let expected = expected_roll(cluster, new, &before);
-    let title = format!("a roll {} → {}", before.version, new.version);
+    let title = format!("roll from {} to {}", before.version, new.version);
     let act = run(cluster, "a", title, new, expected, &[]).await?;
     cluster.installed = new.clone();
     Ok(act)
 }
 
-/// Every node taken once, under traffic that means something.
+/// Returns the expectations for a successful roll: each node is updated once, under substantial
+/// traffic.
 pub fn expected_roll(cluster: &Cluster, release: &Release, before: &Release) -> Expected {
     Expected {
         writes_min: WRITES_MIN,
@@ -59,7 +63,8 @@ pub fn expected_roll(cluster: &Cluster, release: &Release, before: &Release) -> 
     }
 }
 
-/// What is no program for this host never gets beyond staging; no process changes.
+/// Rolls a binary that cannot run on this host. The plan must fail at staging without restarting
+/// any database.
 async fn refused(
     cluster: &mut Cluster,
     name: &'static str,
@@ -80,12 +85,13 @@ async fn refused(
     run(cluster, name, title.to_owned(), bad, expected, &[]).await
 }
 
-/// Sound bits that call themselves otherwise than the plan does: the first node goes back by itself.
+/// Rolls a working binary that reports a different version than the plan expects. The first node
+/// must roll back automatically.
 async fn wrong_version(cluster: &mut Cluster, misnamed: &Release) -> Result<Act, Error> {
     let before = &cluster.installed.clone();
     let first = first_follower(cluster).await?;
     let expected = Expected {
-        // Forward and back; the others never.
+        // The first node restarts for the update and for the rollback. The others never restart.
         databases: with_starts(&expected(cluster, before, misnamed, "RolledBack"), |name| {
             if name == first { 2 } else { 0 }
         }),
@@ -94,14 +100,17 @@ async fn wrong_version(cluster: &mut Cluster, misnamed: &Release) -> Result<Act,
         ..expected(cluster, before, misnamed, "RolledBack")
     };
     let title = format!(
-        "a plan that expects {} of a binary that is {}: {first} goes back by itself",
+        "the plan expects {} but the binary is {}: {first} rolls back automatically",
         misnamed.version, before.version
     );
     run(cluster, "d", title, misnamed, expected, &[]).await
 }
 
-/// The same kind of roll without the time for balancers to notice. A drain still waits until nobody is
-/// connected, which under load is not before the balancer has noticed: `drain` shortens that wait too.
+/// Runs a control roll with `drain_grace = 0`, to show the failed requests that the grace period
+/// prevents.
+///
+/// A drain still waits for all connections to close, which under load happens only after the
+/// balancer has reacted. Setting `drain` shortens that wait too.
 async fn control(
     cluster: &mut Cluster,
     name: &'static str,
@@ -114,7 +123,7 @@ async fn control(
         ..expected(cluster, again, &before, "Completed")
     };
     let mut title = format!(
-        "control: other bits of {}, rolled out with drain_grace = 0",
+        "control: another binary of {}, rolled out with drain_grace = 0",
         again.version
     );
     let mut deadlines = vec![("drain_grace", Millis(0))];
@@ -135,6 +144,7 @@ fn expected(cluster: &Cluster, release: &Release, other: &Release, status: &str)
     }
 }
 
+/// Runs one plan under traffic behind HAProxy, and returns the recorded act.
 async fn run(
     cluster: &mut Cluster,
     name: &'static str,
@@ -155,6 +165,7 @@ async fn run(
     scene.end(cluster, status, expected).await
 }
 
+/// Returns the expected databases, with each node's number of starts replaced.
 fn with_starts(
     expected: &Expected,
     starts: impl Fn(&str) -> usize,

@@ -1,5 +1,5 @@
-//! Files made from a sound executable that are not, or not quite, that executable. None is run from
-//! where it is written.
+//! Creates modified copies of a working binary for use as test releases. The copies are only served
+//! for download, and never run in place.
 
 use std::fs;
 use std::path::Path;
@@ -7,12 +7,14 @@ use std::path::Path;
 use aegis_updates_testbed::error::Error;
 use aegis_updates_testbed::releases::Release;
 
-/// Where an ELF header names the machine (System V gABI, chapter 4), and two machines.
+/// Offset of `e_machine` in the ELF header (System V gABI, chapter 4), followed by two of its
+/// values.
 const MACHINE_AT: usize = 18;
 const X86_64: u16 = 62;
 const AARCH64: u16 = 183;
 
-/// Runs as before, under another digest: what follows the last section is nobody's.
+/// Appends bytes, which changes the digest but not the behavior. The loader ignores data after the
+/// last section.
 pub fn padded(sound: &Release, version: &str, out: &Path) -> Result<Release, Error> {
     written(sound, version, out, |bytes| {
         bytes.extend_from_slice(version.as_bytes());

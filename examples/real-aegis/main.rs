@@ -1,6 +1,11 @@
-//! The real database under the real daemons, behind a real HAProxy: `cargo xtask aegis` runs it. Stage,
-//! traffic, observer and report are the demo's. Stays outside continuous integration, since it needs
-//! programs that are not of this repository.
+//! Rolls the real `aegis-server` with real daemons behind HAProxy. Run it with `cargo xtask
+//! real-aegis`.
+//!
+//! By default it runs the scenarios in `acts`. With `--rounds`, it runs the endurance test in
+//! `rounds`. The cluster setup, load generator, observer and report come from the testbed crate,
+//! which the demo also uses.
+//!
+//! CI does not run this example, because it needs programs from outside this repository.
 
 mod acts;
 mod files;
@@ -21,19 +26,20 @@ use clap::Parser;
 
 #[derive(Debug, Parser)]
 struct Options {
-    /// Executable of aegis-updates
+    /// Path to the aegis-updates binary
     #[arg(long)]
     updater: PathBuf,
-    /// VERSION=PATH of the aegis-server that every node begins with
+    /// VERSION=PATH of the aegis-server that every node starts with
     #[arg(long, value_parser = release)]
     old: Release,
-    /// VERSION=PATH of the aegis-server that is rolled out
+    /// VERSION=PATH of the aegis-server to roll out
     #[arg(long, value_parser = release)]
     new: Release,
-    /// Leave the directory with configurations, logs and data behind
+    /// Keep the directory with configurations, logs and data
     #[arg(long)]
     keep: bool,
-    /// Instead of the acts, as many rounds forth and back, the leader's daemon killed in every second one
+    /// Instead of the default scenarios, roll forward and back this many times. Every second round
+    /// kills the leader's daemon
     #[arg(long)]
     rounds: Option<usize>,
     /// Number of the first round
@@ -41,8 +47,8 @@ struct Options {
     from: usize,
 }
 
-/// The waits for balancers are the product's defaults, which HAProxy's defaults ask for; the real
-/// database greets its peers every 5 s only.
+/// The waits for load balancers are the product's defaults, which HAProxy's defaults require. The
+/// rejoin timeout is long because `aegis-server` sends heartbeats only every 5 s.
 const TIMINGS: Timings = Timings {
     drain_grace: Millis::seconds(7),
     ready_settle: Millis::seconds(5),
@@ -52,7 +58,7 @@ const TIMINGS: Timings = Timings {
     ..Timings::DEMO
 };
 
-/// About the slowest look of a balancer that the product's default `drain_grace` covers.
+/// HAProxy's check interval: about the longest that the default `drain_grace` covers.
 pub const AGENT_EVERY: Millis = Millis::seconds(5);
 
 #[tokio::main]
@@ -65,13 +71,13 @@ async fn main() -> ExitCode {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
-            say(&format!("the run could not go on: {error}"));
+            say(&format!("run aborted: {error}"));
             ExitCode::FAILURE
         }
     }
 }
 
-/// True when everything was as it should be.
+/// Runs the acts or the rounds. Returns true if every check passed.
 async fn play(options: Options) -> Result<bool, Error> {
     for (name, release) in [("old", &options.old), ("new", &options.new)] {
         say(&format!(
@@ -82,7 +88,7 @@ async fn play(options: Options) -> Result<bool, Error> {
     say(&TIMINGS.to_string());
     let tools = Tools {
         updater: options.updater,
-        // Nothing is minted here.
+        // Unused, because this example creates no reference node releases.
         reference_node: PathBuf::new(),
         timings: TIMINGS,
         clock: Clock::start(),
@@ -95,7 +101,7 @@ async fn play(options: Options) -> Result<bool, Error> {
     let mut cluster = Cluster::form_with(tools, &options.old).await?;
     let acts = acts::play(&mut cluster, &options.new).await;
     if acts.is_err() || options.keep {
-        say(&format!("kept: {}", cluster.keep().display()));
+        say(&format!("files kept in {}", cluster.keep().display()));
     }
     let acts = acts?;
     say("");
@@ -104,7 +110,7 @@ async fn play(options: Options) -> Result<bool, Error> {
 }
 
 fn release(text: &str) -> Result<Release, String> {
-    let (version, path) = text.split_once('=').ok_or("it is not VERSION=PATH")?;
+    let (version, path) = text.split_once('=').ok_or("expected VERSION=PATH")?;
     let path = std::path::absolute(path).map_err(|why| why.to_string())?;
     Release::of(version, &path).map_err(|why| why.to_string())
 }

@@ -1,7 +1,8 @@
-//! Login and bearer tokens. Without a configured user every route is open.
+//! Login and bearer tokens. If no user is configured, every route is open.
 //!
-//! With one, the node's own peers get 401 from each other, as in the real database: heartbeats carry
-//! no token. A test of the fallback to a node's own health needs exactly that.
+//! If a user is configured, peers reject each other's heartbeats with 401, because heartbeats carry
+//! no token. The real database does the same. Tests rely on this to exercise the fallback to a
+//! node's own health check.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
@@ -38,7 +39,7 @@ impl Auth {
 
     #[expect(
         clippy::disallowed_methods,
-        reason = "a token must not be guessable, and no test repeats one"
+        reason = "tokens must be unpredictable, and no test needs to reproduce one"
     )]
     fn log_in(&self, login: &Login) -> Option<String> {
         let (username, password) = self.user.as_ref()?;
@@ -85,7 +86,7 @@ pub async fn log_in(State(node): State<Node>, Json(login): Json<Login>) -> Respo
     }
 }
 
-/// Lets a request through to the routes that need a login.
+/// Middleware that responds with 401 unless the request has a valid token or login is disabled.
 pub async fn require(State(node): State<Node>, request: Request, next: Next) -> Response {
     if node.auth.admits(&request) {
         next.run(request).await

@@ -1,4 +1,4 @@
-//! One HTTP request to a peer, on a connection of its own, within a time limit.
+//! A minimal HTTP client for requests to peers, with one connection per request and a timeout.
 
 use std::time::Duration;
 
@@ -8,10 +8,10 @@ use hyper_util::rt::TokioIo;
 use serde_json::Value;
 use tokio::net::TcpStream;
 
-/// A join answer lists the cluster's nodes; a megabyte holds thousands.
+/// The largest response is a join's list of nodes, and a megabyte holds thousands.
 const ANSWER_LEN_MAX: usize = 1024 * 1024;
 
-/// Posts `body` and returns the answer of a 2xx status; everything else is an error text.
+/// Posts `body` and returns the JSON response. Any status other than 2xx is an error.
 pub async fn post(
     address: &str,
     path: &str,
@@ -20,7 +20,7 @@ pub async fn post(
 ) -> Result<Value, String> {
     tokio::time::timeout(limit, exchange(address, path, body))
         .await
-        .map_err(|_| format!("no answer within {} ms", limit.as_millis()))?
+        .map_err(|_| format!("no response within {} ms", limit.as_millis()))?
 }
 
 async fn exchange(address: &str, path: &str, body: &Value) -> Result<Value, String> {
@@ -30,7 +30,7 @@ async fn exchange(address: &str, path: &str, body: &Value) -> Result<Value, Stri
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
         .await
         .map_err(|source| source.to_string())?;
-    // It ends with the exchange: `sender` is dropped and the request asks to close.
+    // The task ends after this request, which sets `connection: close` and drops `sender`.
     tokio::spawn(connection);
     let request = hyper::Request::post(path)
         .header("host", address)
@@ -51,5 +51,5 @@ async fn exchange(address: &str, path: &str, body: &Value) -> Result<Value, Stri
     if !status.is_success() {
         return Err(format!("HTTP {status}"));
     }
-    serde_json::from_slice(&bytes).map_err(|source| format!("the answer is not JSON: {source}"))
+    serde_json::from_slice(&bytes).map_err(|source| format!("the response is not JSON: {source}"))
 }

@@ -1,4 +1,4 @@
-//! The cluster and admin routes, with the paths, bodies and oddities of the real database.
+//! The cluster and admin routes. Their paths, bodies and quirks match the real `aegis-server`.
 
 use axum::Json;
 use axum::extract::{Path, State};
@@ -18,7 +18,7 @@ pub async fn peers(State(node): State<Node>) -> Response {
     Json(node.peers.list()).into_response()
 }
 
-/// Registers the caller and answers with every node known here, this one included.
+/// Registers the caller and returns all known nodes, including this one.
 pub async fn join(State(node): State<Node>, Json(greeting): Json<Greeting>) -> Response {
     let caller = greeting.node_id.clone();
     node.peers.heard(greeting);
@@ -33,7 +33,8 @@ pub async fn heartbeat(State(node): State<Node>, Json(greeting): Json<Greeting>)
     Json(json!({ "success": true, "timestamp": unix_ms() })).into_response()
 }
 
-/// Every node reports itself as leader here; this is why nobody may use it.
+/// Returns the cluster summary. As in the real database, every node reports itself as the leader,
+/// so the updater must not rely on this route.
 pub async fn admin_cluster(State(node): State<Node>) -> Response {
     let peers = node.peers.list();
     let state = if peers.iter().any(|peer| peer.status == Status::Offline) {
@@ -52,7 +53,8 @@ pub async fn admin_cluster(State(node): State<Node>) -> Response {
     .into_response()
 }
 
-/// Answers 200 also when there is no such peer, as when the node is asked to drain itself.
+/// Marks a peer as draining. Responds with 200 even if the peer is unknown, as happens when a node
+/// is asked to drain itself.
 pub async fn drain(State(node): State<Node>, Path(node_id): Path<String>) -> Response {
     let success = node.peers.drain(&node_id);
     let message = if success {

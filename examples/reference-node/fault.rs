@@ -1,5 +1,5 @@
-//! How a release misbehaves: the closed list of faults, their text form, and the switch that a
-//! running node reads. What a fault does is in the file that has the behaviour it spoils.
+//! The faults that a release of the reference node can have, their text form, and the switch that
+//! holds the active one. Each fault is implemented in the module whose behavior it affects.
 
 use std::fmt;
 use std::str::FromStr;
@@ -10,18 +10,18 @@ use tokio::time::Instant;
 
 use crate::trailer::Release;
 
-/// Text form: `kind` or `kind=argument`; times are in milliseconds.
+/// A way to misbehave. The text form is `kind` or `kind=argument`, with times in milliseconds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Fault {
     None,
     CrashAtStart,
     /// Runs, but never opens its port.
     HangAtStart,
-    /// Healthy for a while, then exits with status 1 without saving.
+    /// Healthy for `ms`, then exits with status 1 without saving.
     ExitAfter {
         ms: u64,
     },
-    /// Healthy for a while, then answers 503.
+    /// Healthy for `ms`, then `/health` returns 503.
     UnhealthyAfter {
         ms: u64,
     },
@@ -29,22 +29,22 @@ pub enum Fault {
         reported: String,
     },
     IgnoreTerm,
-    /// After its exit a child goes on holding the listening socket for this long.
+    /// After the node exits, a child process holds the listening socket for `ms`.
     KeepPort {
         ms: u64,
     },
     SlowStop {
         ms: u64,
     },
-    /// `/health` answers 503.
+    /// `/health` returns 503.
     NeverHealthy,
-    /// `/health` answers 200 with something that is not JSON.
+    /// `/health` returns 200 with invalid JSON.
     GarbageHealth,
-    /// Healthy and unhealthy by turns, each for `period_ms`.
+    /// Alternates between healthy and unhealthy every `period_ms`.
     Flapping {
         period_ms: u64,
     },
-    /// `/health` says healthy while every write fails.
+    /// `/health` passes while every write fails.
     LyingHealth,
     SlowHealth {
         ms: u64,
@@ -60,7 +60,8 @@ pub enum Fault {
 }
 
 impl Fault {
-    /// Faults that happen before the port opens, or at open of the data, cannot be switched on later.
+    /// Returns true if the fault takes effect during startup, and so cannot be enabled on a running
+    /// node.
     pub fn acts_only_at_start(&self) -> bool {
         matches!(
             self,
@@ -72,7 +73,7 @@ impl Fault {
         )
     }
 
-    /// The fault of `release` on this node at its `start`-th start (counted from 1).
+    /// Returns the fault that `release` has on this node at start number `start`, counted from 1.
     pub fn of_release(release: &Release, node_id: &str, start: u64) -> Result<Self, String> {
         let fault = release.fault.parse()?;
         let on_this_node =
@@ -158,7 +159,7 @@ impl fmt::Display for Fault {
     }
 }
 
-/// What a running node does wrong at this moment.
+/// The active fault of a running node. `POST /fault` changes it.
 pub struct Switch {
     now: Mutex<(Fault, Instant)>,
 }
@@ -170,7 +171,7 @@ impl Switch {
         }
     }
 
-    /// The fault, and how long it has been on.
+    /// Returns the fault and how long it has been active.
     pub fn read(&self) -> (Fault, Duration) {
         let now = self.now.lock().unwrap_or_else(PoisonError::into_inner);
         (now.0.clone(), now.1.elapsed())

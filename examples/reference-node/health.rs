@@ -1,5 +1,5 @@
-//! `GET /health`, where most faults show, and `GET`/`POST /fault`, by which a test makes a running
-//! node sick or well.
+//! `GET /health`, where most faults become visible, and `GET` and `POST /fault`, which tests use to
+//! read and change the fault of a running node.
 
 use std::time::Duration;
 
@@ -62,7 +62,7 @@ pub async fn change_fault(State(node): State<Node>, Json(change): Json<Change>) 
     match change.fault.parse::<Fault>() {
         Err(what) => refuse(what),
         Ok(fault) if fault.acts_only_at_start() => refuse(format!(
-            "`{fault}` acts only at the start of a node; mint a release or set REFERENCE_FAULT"
+            "`{fault}` only takes effect at startup; mint a release with it or set REFERENCE_FAULT"
         )),
         Ok(fault) => {
             node.faults.set(fault.clone());

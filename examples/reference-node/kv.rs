@@ -1,4 +1,4 @@
-//! The key-value routes, with the paths and bodies of the real database.
+//! The key-value routes. Their paths and bodies match the real `aegis-server`.
 
 use axum::Json;
 use axum::extract::{Path, Query, State};

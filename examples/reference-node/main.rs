@@ -1,6 +1,11 @@
-//! The reference node: a small but real HTTP key-value database with the part of Aegis's interface
-//! that the updater uses, and with faults on demand. Tests and the demo roll it instead of the real
-//! one. It uses nothing of the product, and the product uses nothing of it.
+//! The reference node: a small, durable HTTP key-value database that the tests and the demo roll
+//! instead of the real `aegis-server`.
+//!
+//! It implements the part of the Aegis API that aegis-updates uses, and can inject faults. The
+//! `mint` subcommand creates a release by copying this binary and appending a trailer with a
+//! version and a fault.
+//!
+//! It shares no code with aegis-updates.
 
 mod auth;
 mod call;
@@ -32,7 +37,7 @@ use crate::trailer::Release;
 
 #[expect(
     clippy::disallowed_methods,
-    reason = "the child that holds a port has nothing to do but to wait"
+    reason = "the child that holds the port only needs to wait"
 )]
 fn main() -> ExitCode {
     let options = Options::parse();
@@ -71,7 +76,7 @@ fn serve_forever(options: options::Serve) -> Result<(), String> {
     let release = trailer::read(Path::new("/proc/self/exe")).map_err(|error| explain(&error))?;
     let environment = Environment::read()?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
-        // A handful of requests at a time; three nodes share one small machine in the demo.
+        // Few requests run concurrently, and the demo runs three nodes on one small machine.
         .worker_threads(2)
         .enable_all()
         .build()
@@ -85,10 +90,10 @@ fn explain(error: &dyn std::error::Error) -> String {
         .map_or_else(|| error.to_string(), |source| format!("{error}: {source}"))
 }
 
-/// The wall clock; the interface dates peers and entries by it.
+/// Returns the wall clock in Unix milliseconds, for the timestamps of peers and entries.
 #[expect(
     clippy::disallowed_methods,
-    reason = "a database of its own, apart from the product and its clocks"
+    reason = "the reference node is independent of the product's injected clocks"
 )]
 pub fn unix_ms() -> u64 {
     SystemTime::now()

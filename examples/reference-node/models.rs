@@ -1,7 +1,7 @@
-//! The routes that aegis-updates counts data with, and the faults that lose data.
+//! The routes that aegis-updates uses to count data, and the faults that lose data.
 //!
-//! They exist only if the data directory has `documents/items`, a text file with one document per
-//! line. Tests write that file directly. Without it the node has no inventory.
+//! The routes return 404 unless the data directory contains `documents/items`, a text file with one
+//! document per line. Tests write that file directly. Without it, the node has no data inventory.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -21,7 +21,7 @@ fn documents_path(data_dir: &Path) -> PathBuf {
     data_dir.join("documents/items")
 }
 
-/// Applies the faults that act on the files at start.
+/// Applies the faults that modify the documents at startup.
 pub fn open(data_dir: &Path, fault: &Fault) -> Result<(), String> {
     let path = documents_path(data_dir);
     let Ok(text) = fs::read_to_string(&path) else {

@@ -1,4 +1,4 @@
-//! What the request handlers share: the parts of one running node. No behaviour.
+//! The state that the request handlers share.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -19,6 +19,6 @@ pub struct Node {
     pub sessions: Arc<Sessions>,
     pub auth: Arc<Auth>,
     pub data_dir: PathBuf,
-    /// How often a node was started on this data directory, this start included.
+    /// The number of starts with this data directory, including this one.
     pub start: u64,
 }

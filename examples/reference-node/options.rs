@@ -1,4 +1,5 @@
-//! The command line, which is the real database's where it has the flag too, and the environment.
+//! Command-line options and environment variables. Flags that the real `aegis-server` also has use
+//! the same names.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -7,17 +8,18 @@ use clap::{Args, Parser, Subcommand};
 
 use crate::peers::Rhythm;
 
-/// A small key-value database with the interface of Aegis, for tests and the demo.
+/// A small key-value database with the Aegis API, for tests and the demo.
 ///
-/// Version and fault come from a trailer that `mint` appends to a copy of this executable. Faults:
+/// The version and fault come from a trailer that `mint` appends to a copy of this binary. Faults:
 /// none, crash-at-start, hang-at-start, exit-after=MS, unhealthy-after=MS, wrong-version=VERSION,
-/// ignore-term, keep-port=MS, slow-stop=MS, never-healthy, garbage-health, flapping=MS, lying-health,
-/// slow-health=MS, changes-format, loses-documents, compresses-documents, data-routes-fail.
-/// POST /fault {"fault": "…"} changes those of a running node.
+/// ignore-term, keep-port=MS, slow-stop=MS, never-healthy, garbage-health, flapping=MS,
+/// lying-health, slow-health=MS, changes-format, loses-documents, compresses-documents,
+/// data-routes-fail.
+/// POST /fault {"fault": "…"} changes the fault of a running node.
 ///
-/// Environment: REFERENCE_FAULT (instead of the trailer's), REFERENCE_JOIN_MS (2000),
-/// REFERENCE_HEARTBEAT_MS (5000), REFERENCE_USERNAME and REFERENCE_PASSWORD (login is needed when both
-/// are set).
+/// Environment: REFERENCE_FAULT (overrides the trailer), REFERENCE_JOIN_MS (default 2000),
+/// REFERENCE_HEARTBEAT_MS (default 5000), REFERENCE_USERNAME and REFERENCE_PASSWORD (login is
+/// required if both are set).
 #[derive(Parser)]
 #[command(
     name = "reference-node",
@@ -33,9 +35,9 @@ pub struct Options {
 
 #[derive(Subcommand)]
 pub enum Command {
-    /// Write a copy of this executable that is another release.
+    /// Create a release: a copy of this binary with the given version and fault.
     Mint(Mint),
-    /// Hold the listening socket given as standard input after the parent's exit.
+    /// Keep the listening socket passed as standard input open after the parent exits.
     #[command(hide = true)]
     HoldPort { ms: u64 },
 }
@@ -45,16 +47,16 @@ pub struct Serve {
     /// Address to listen on.
     #[arg(short = 'H', long, default_value = "127.0.0.1")]
     pub host: String,
-    /// Port to listen on; 0 lets the kernel choose, and the log says which.
+    /// Port to listen on. With 0, the kernel chooses a port, which is logged.
     #[arg(short, long, default_value_t = 9090)]
     pub port: u16,
-    /// Directory for the data.
+    /// Data directory.
     #[arg(short, long, default_value = "reference-data")]
     pub data_dir: PathBuf,
     /// Unique id of this node.
     #[arg(long, default_value = "node-0")]
     pub node_id: String,
-    /// Name to show.
+    /// Display name.
     #[arg(long)]
     pub node_name: Option<String>,
     /// Nodes to join: host:port,host:port
@@ -69,16 +71,16 @@ pub struct Mint {
     pub version: String,
     #[arg(long, default_value = "none")]
     pub fault: String,
-    /// Any text: releases that differ only here have different digests.
+    /// Arbitrary text that gives otherwise identical releases different digests.
     #[arg(long, default_value = "")]
     pub salt: String,
-    /// The fault strikes only on this node id (repeatable).
+    /// Apply the fault only on this node ID (repeatable).
     #[arg(long)]
     pub only_node: Vec<String>,
-    /// The fault strikes only from this start of a node on.
+    /// Apply the fault only from a node's Nth start onward.
     #[arg(long, default_value_t = 0)]
     pub from_start: u64,
-    /// The file is as large as that, at least.
+    /// Pad the file to at least this size.
     #[arg(long, default_value_t = 0)]
     pub megabytes: u64,
     /// The file to write.
@@ -86,7 +88,7 @@ pub struct Mint {
     pub out: PathBuf,
 }
 
-/// What the environment says.
+/// Settings from the `REFERENCE_*` environment variables.
 pub struct Environment {
     pub fault: Option<String>,
     pub rhythm: Rhythm,
@@ -101,7 +103,7 @@ impl Environment {
             Some(text) => match text.parse() {
                 Ok(ms) if ms > 0 => Ok(Duration::from_millis(ms)),
                 _ => Err(format!(
-                    "{name} is `{text}`: give a number of milliseconds above 0"
+                    "{name} must be a positive number of milliseconds, got `{text}`"
                 )),
             },
         };

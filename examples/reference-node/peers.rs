@@ -1,6 +1,7 @@
-//! What this node knows of the other nodes, and the heartbeats that keep it fresh.
-//! It copies the real database's ways, its oddities included: a peer's version is filled in by the
-//! receiver with its own, and a drain mark lasts only until the peer's next heartbeat.
+//! This node's list of peers, and the joins and heartbeats that keep it current.
+//!
+//! It reproduces two quirks of the real `aegis-server`: a node reports its own version for every
+//! peer, and a drain mark lasts only until that peer's next heartbeat.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -30,14 +31,14 @@ pub struct Peer {
     pub address: String,
     pub status: Status,
     pub role: &'static str,
-    /// Unix milliseconds on the clock of the node that answers.
+    /// Unix milliseconds, on the responding node's clock.
     pub last_seen: u64,
     pub version: String,
     pub uptime_seconds: u64,
     pub metrics: Option<Value>,
 }
 
-/// What a node says of itself when it joins or beats.
+/// The body of a join or heartbeat request, which describes the sender.
 #[derive(Debug, Deserialize)]
 pub struct Greeting {
     pub node_id: String,
@@ -49,7 +50,7 @@ pub struct Greeting {
     pub metrics: Option<Value>,
 }
 
-/// This node's own words.
+/// This node's identity and start time.
 #[derive(Debug, Clone)]
 pub struct Own {
     pub id: String,
@@ -59,7 +60,7 @@ pub struct Own {
     pub started: Instant,
 }
 
-/// When a node first joins its peers, and how often it beats.
+/// The delay before the first join, and the heartbeat interval.
 #[derive(Debug, Clone, Copy)]
 pub struct Rhythm {
     pub join_after: Duration,
@@ -90,7 +91,7 @@ impl Peers {
         self.known().clone()
     }
 
-    /// This node in the same shape; it calls itself the leader, as the real database does.
+    /// Describes this node as a `Peer`. Like the real database, it always claims to be the leader.
     pub fn own_info(&self, metrics: Value) -> Peer {
         Peer {
             id: self.own.id.clone(),
@@ -105,7 +106,7 @@ impl Peers {
         }
     }
 
-    /// A join or a heartbeat was received.
+    /// Adds or refreshes a peer after a join or heartbeat.
     pub fn heard(&self, greeting: Greeting) {
         let peer = Peer {
             id: greeting.node_id,
@@ -137,7 +138,8 @@ impl Peers {
         }
     }
 
-    /// Marks a peer, named by id or name, until its next heartbeat. False: no such peer.
+    /// Marks a peer, given by ID or name, as offline until its next heartbeat. Returns false if the
+    /// peer is unknown.
     pub fn drain(&self, node: &str) -> bool {
         let mut known = self.known();
         let found = known
@@ -174,7 +176,7 @@ impl Peers {
         };
         let Some(peers) = answer.get("peers").and_then(Value::as_array) else {
             return say(&format!(
-                "the peer at {address} answered the join without a list of peers"
+                "the join response from {address} has no list of peers"
             ));
         };
         for peer in peers {
@@ -194,11 +196,12 @@ impl Peers {
         }
     }
 
+    /// Sends a heartbeat to every known peer, then retries the addresses that are not joined yet.
     async fn beat(self: &Arc<Self>) {
         let mut tasks = tokio::task::JoinSet::new();
         for peer in self.list() {
             let peers = Arc::clone(self);
-            // All at once: a peer that hangs must not delay the beat to the others.
+            // Send concurrently, so that a hung peer does not delay the other heartbeats.
             tasks.spawn(async move {
                 let greeting = peers.greeting();
                 if let Err(what) = call::post(
@@ -231,7 +234,7 @@ impl Peers {
     }
 }
 
-/// Runs until the process ends.
+/// Joins the configured peers, then sends heartbeats until the process exits.
 pub async fn run(peers: Arc<Peers>, rhythm: Rhythm) {
     tokio::time::sleep(rhythm.join_after).await;
     let addresses = peers

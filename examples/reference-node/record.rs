@@ -1,8 +1,8 @@
-//! The bytes of the data file: its header, its records, and how a file is read back.
-//! Nothing here writes; store.rs does.
+//! Encodes and decodes the data file, a header line followed by records. `store.rs` does the I/O.
 //!
-//! A record is length (4, little-endian), the first 8 bytes of the payload's SHA-256, and the payload
-//! as JSON. Only the last record can be torn, since each is synced before the next is acknowledged.
+//! A record consists of the payload length (4 bytes, little-endian), the first 8 bytes of the
+//! payload's SHA-256, and the JSON payload. Only the last record can be torn, because each record
+//! is synced before the next is acknowledged.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use sha2::{Digest, Sha256};
 
 const HEAD_LEN: usize = 4 + 8;
 
-/// One key as the database answers it; the field names are the real database's.
+/// A key and its value, as the API returns them. The field names match the real database.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Entry {
     pub key: String,
@@ -30,11 +30,11 @@ pub enum Record {
 
 pub type Entries = BTreeMap<String, Entry>;
 
-/// What a data file held.
+/// The result of replaying a data file.
 #[derive(Debug)]
 pub struct Content {
     pub entries: Entries,
-    /// Bytes that are good; what follows is a torn tail.
+    /// Length of the valid prefix. Anything after it is a torn record.
     pub good_len: usize,
 }
 
@@ -43,7 +43,7 @@ pub fn header(format: u32) -> String {
     format!("reference-data {format}\n")
 }
 
-/// The format that the file's first line names.
+/// Parses the format number from the file's first line.
 pub fn format_of(bytes: &[u8]) -> Result<u32, String> {
     let line = bytes
         .split(|byte| *byte == b'\n')
@@ -53,7 +53,7 @@ pub fn format_of(bytes: &[u8]) -> Result<u32, String> {
         .ok()
         .and_then(|line| line.strip_prefix("reference-data "))
         .and_then(|number| number.parse().ok())
-        .ok_or_else(|| "its first line is not that of a data file".to_owned())
+        .ok_or_else(|| "its first line is not a valid header".to_owned())
 }
 
 pub fn encode(record: &Record) -> Result<Vec<u8>, String> {

@@ -1,4 +1,4 @@
-//! Which path goes where. Only dispatch.
+//! Maps the reference node's HTTP paths to their handlers.
 
 use axum::Router;
 use axum::middleware::from_fn_with_state;

@@ -1,9 +1,9 @@
-//! One line of log on standard error. A reader that is gone must not matter: a database that stops
-//! taking writes because its log pipe closed is a fault of another product, not of this one.
+//! Logging to standard error. Unlike `eprintln!`, it does not panic if the pipe is closed, so the
+//! database keeps accepting writes after its log reader exits.
 
 use std::io::Write;
 
 pub fn say(line: &str) {
-    // A failed write has nowhere to be reported to.
+    // There is nowhere to report a failed write.
     let _ = writeln!(std::io::stderr().lock(), "{line}");
 }

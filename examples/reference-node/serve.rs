@@ -1,4 +1,5 @@
-//! One node from start to exit: open the data, bind the port, serve, stop on a signal, save.
+//! The lifecycle of a reference node: bind the port, open the data, serve until a stop signal, then
+//! compact the data and exit.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -24,11 +25,11 @@ use crate::sessions::Sessions;
 use crate::store::{self, Store};
 use crate::trailer::Release;
 
-/// How long requests in flight may take after a stop signal; a client that never finishes its body
-/// would otherwise keep the node for ever.
+/// How long in-flight requests may run after a stop signal. Otherwise a client that never finishes
+/// its request would block shutdown forever.
 const FINISH_LIMIT: Duration = Duration::from_secs(10);
 
-/// How often the faults that depend on time are looked at.
+/// How often time-based faults are checked.
 const FAULT_LAP: Duration = Duration::from_millis(20);
 
 pub async fn run(release: Release, options: Serve, environment: Environment) -> Result<(), String> {
@@ -39,11 +40,11 @@ pub async fn run(release: Release, options: Serve, environment: Environment) -> 
     };
     match fault {
         Fault::CrashAtStart => {
-            say("crashing at start, as this release does");
+            say("injected fault: crashing at start");
             std::process::abort();
         }
         Fault::HangAtStart => {
-            say("hanging at start, as this release does");
+            say("injected fault: hanging at start");
             std::future::pending::<()>().await;
         }
         _ => {}
@@ -53,7 +54,8 @@ pub async fn run(release: Release, options: Serve, environment: Environment) -> 
     } else {
         store::FORMAT
     };
-    // Before anybody can see this node healthy: a stop right after that must save too.
+    // Install the handlers before the node can appear healthy, so that an immediate stop still
+    // saves.
     let signals = Signals::catch()?;
     let listener = bind(&options.host, options.port)?;
     let address = listener
@@ -89,7 +91,7 @@ pub async fn run(release: Release, options: Serve, environment: Environment) -> 
     serve(node, listener, signals, &faults).await?;
     let Some(store) = Arc::into_inner(store) else {
         say(
-            "a request is still at work after the stop; the log keeps every acknowledged write as it is",
+            "skipping compaction because a request is still running; the log has every acknowledged write",
         );
         return Ok(());
     };
@@ -100,7 +102,7 @@ pub async fn run(release: Release, options: Serve, environment: Environment) -> 
     Ok(())
 }
 
-/// Binding with a plain listener is exclusive: no other socket may listen on the port.
+/// Binds without `SO_REUSEPORT`, so that no other socket can listen on the port.
 fn bind(host: &str, port: u16) -> Result<TcpListener, String> {
     let listener = TcpListener::bind((host, port)).map_err(|source| {
         format!("cannot listen on {host}:{port}: {source}; is another database there?")
@@ -111,7 +113,7 @@ fn bind(host: &str, port: u16) -> Result<TcpListener, String> {
     Ok(listener)
 }
 
-/// Serves until a stop signal, then finishes what is in flight.
+/// Serves until a stop signal, then waits for in-flight requests.
 async fn serve(
     node: Node,
     listener: TcpListener,
@@ -127,18 +129,18 @@ async fn serve(
     let (stop, stopped) = tokio::sync::watch::channel(false);
     let mut until = stopped.clone();
     let server = axum::serve(listener, routes::router(node)).with_graceful_shutdown(async move {
-        // An error means that the sender is gone, which is a stop too.
+        // An error means that the sender was dropped, which also means stop.
         let _ = until.wait_for(|stop| *stop).await;
     });
     let mut server = tokio::spawn(server.into_future());
     tokio::select! {
         result = &mut server => {
-            return Err(format!("the server ended by itself: {result:?}"));
+            return Err(format!("the server stopped unexpectedly: {result:?}"));
         }
         () = signals.wait(faults) => {}
     }
     let fault = faults.read().0;
-    // Without this the port would close only when the clone does, after the data is saved.
+    // Drop the cloned listener now. Otherwise it would keep the port open during shutdown.
     let held = match fault {
         Fault::KeepPort { ms } => Some((held, ms)),
         _ => {
@@ -151,7 +153,7 @@ async fn serve(
         .await
         .is_err()
     {
-        say("requests in flight did not finish; going on without them");
+        say("aborting in-flight requests that did not finish in time");
         server.abort();
     }
     exit_watch.abort();
@@ -171,7 +173,7 @@ struct Signals {
 }
 
 impl Signals {
-    /// From here on a signal no longer ends the process by itself.
+    /// Installs handlers for SIGTERM and SIGINT, which replace the default of terminating.
     fn catch() -> Result<Self, String> {
         let catch =
             |kind| signal(kind).map_err(|source| format!("cannot listen for signals: {source}"));
@@ -181,7 +183,7 @@ impl Signals {
         })
     }
 
-    /// Returns at a signal that this release obeys.
+    /// Waits for a stop signal. Signals are ignored while the `ignore-term` fault is active.
     async fn wait(&mut self, faults: &Switch) {
         loop {
             tokio::select! {
@@ -189,26 +191,27 @@ impl Signals {
                 _ = self.interrupt.recv() => {}
             }
             if faults.read().0 != Fault::IgnoreTerm {
-                return say("stopping at a signal");
+                return say("stopping on a signal");
             }
-            say("ignoring a stop signal, as this release does");
+            say("injected fault: ignoring a stop signal");
         }
     }
 }
 
-/// Exits without saving when the fault says so; never returns otherwise.
+/// Exits the process without saving when an `exit-after` fault is due. Never returns.
 async fn exit_when_due(faults: Arc<Switch>) {
     loop {
         let (fault, age) = faults.read();
         if matches!(fault, Fault::ExitAfter { ms } if age >= Duration::from_millis(ms)) {
-            say("exiting after a healthy while, as this release does");
+            say("injected fault: exiting without saving");
             std::process::exit(1);
         }
         tokio::time::sleep(FAULT_LAP).await;
     }
 }
 
-/// Starts a child in a process group of its own that holds the listening socket as its standard input.
+/// Starts a child in its own process group, which holds the listening socket as its standard input
+/// for `ms`.
 fn hold_port(listener: TcpListener, ms: u64) -> Result<(), String> {
     Command::new("/proc/self/exe")
         .args(["hold-port", &ms.to_string()])
@@ -221,7 +224,8 @@ fn hold_port(listener: TcpListener, ms: u64) -> Result<(), String> {
         .map_err(|source| format!("cannot start the child that keeps the port: {source}"))
 }
 
-/// Counts starts in a file of the data directory, durably, since a fault may depend on the number.
+/// Increments the start counter in the data directory and returns it. The counter is durable,
+/// because a fault can depend on it.
 fn count_start(directory: &Path) -> Result<u64, String> {
     let path = directory.join("starts");
     let at =

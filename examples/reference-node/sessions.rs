@@ -1,4 +1,5 @@
-//! Sessions of clients with work under way: they end with the process, unless it is told to keep them for the next one.
+//! Client sessions that hold work in progress. They are lost when the process exits, unless `POST
+//! /sessions` saves them for the next process.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, OpenOptions};
@@ -15,9 +16,10 @@ use serde_json::{Value, json};
 use crate::node::Node;
 
 pub struct Sessions {
-    /// Where they lie between two processes.
+    /// The file that passes saved sessions to the next process.
     kept_path: PathBuf,
-    /// Has a line for each that was ever begun here, to tell an aborted one from an unknown one.
+    /// A file with the ID of every session ever started here. It distinguishes an aborted session
+    /// from an unknown one.
     begun_path: PathBuf,
     begun_earlier: BTreeSet<String>,
     open: Mutex<Open>,
@@ -25,17 +27,17 @@ pub struct Sessions {
 
 struct Open {
     by_id: BTreeMap<String, Value>,
-    /// They were kept: nothing changes them here any more.
+    /// True once the sessions are saved. This process then rejects changes to them.
     kept: bool,
 }
 
 impl Sessions {
-    /// With those that the process before this one kept.
+    /// Loads the sessions that the previous process saved, if any.
     pub fn new(data_dir: &Path) -> Self {
         let kept_path = data_dir.join("sessions.json");
         let kept = fs::read(&kept_path).ok();
         let by_id = kept.and_then(|text| serde_json::from_slice(&text).ok());
-        // Whoever starts after a crash must not find them again.
+        // Delete the file, so that a restart after a crash does not restore stale sessions.
         let _ = fs::remove_file(&kept_path);
         let begun_path = data_dir.join("sessions.begun");
         let begun = fs::read_to_string(&begun_path).unwrap_or_default();
@@ -102,6 +104,7 @@ pub async fn read(State(node): State<Node>, Named(id): Named<String>) -> Respons
     }
 }
 
+/// Saves the open sessions for the next process, and freezes them in this one.
 pub async fn keep(State(node): State<Node>) -> Response {
     let mut open = node.sessions.open();
     let kept = serde_json::to_vec(&open.by_id).map_err(std::io::Error::from);

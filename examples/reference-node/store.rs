@@ -1,5 +1,5 @@
-//! The data on disk: one append log, synced before a write is acknowledged, replayed at start,
-//! compacted at a clean stop. No HTTP here.
+//! The reference node's storage: an in-memory map backed by an append-only log. The log is synced
+//! before a write is acknowledged, replayed at startup, and compacted on a clean stop.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::Write;
@@ -13,14 +13,15 @@ use tokio::sync::oneshot;
 use crate::record::{self, Entries, Entry, Record};
 use crate::say::say;
 
-/// The format of a sound release, and the one that a release with `changes-format` writes.
+/// The data format of a normal release, and the one that the `changes-format` fault writes.
 pub const FORMAT: u32 = 1;
 pub const FORMAT_CHANGED: u32 = 2;
 
-/// Exit status after a failed write or sync: memory and disk may differ, only a restart is honest.
+/// Exit status after a failed write or sync. Memory and disk may then differ, so only a restart is
+/// safe.
 const EXIT_IO: i32 = 74;
 
-/// How many writes share one sync at most: a bound on the delay of the first of them.
+/// Maximum number of writes per sync, which bounds the latency of the first one.
 const BATCH_MAX: usize = 256;
 
 type Job = (Record, oneshot::Sender<()>);
@@ -31,7 +32,7 @@ pub struct Store {
     entries: Arc<RwLock<Entries>>,
     jobs: mpsc::Sender<Job>,
     writer: JoinHandle<()>,
-    /// Held as long as the store lives: two processes never share a data directory.
+    /// Held for the store's lifetime, so that two processes never share a data directory.
     _lock: File,
 }
 
@@ -87,7 +88,7 @@ impl Store {
         self.read().len()
     }
 
-    /// Returns when the record is on disk and readable.
+    /// Writes a record, and returns once it is durable and visible to reads.
     pub async fn write(&self, record: Record) -> Result<(), String> {
         let (done, written) = oneshot::channel();
         let gone = || "the writer has stopped".to_owned();
@@ -95,7 +96,7 @@ impl Store {
         written.await.map_err(|_| gone())
     }
 
-    /// Copies the present data into a new directory below `backups/`; returns its name and size.
+    /// Copies the current data to `backups/<name>`, and returns its size in bytes.
     pub fn back_up(&self, name: &str) -> Result<u64, String> {
         let directory = self.directory.join("backups").join(name);
         fs::create_dir_all(&directory)
@@ -104,11 +105,11 @@ impl Store {
         compact(&directory, self.format, &entries)?;
         let path = directory.join("data.log");
         let metadata = fs::metadata(&path)
-            .map_err(|source| format!("cannot look at {}: {source}", path.display()))?;
+            .map_err(|source| format!("cannot stat {}: {source}", path.display()))?;
         Ok(metadata.len())
     }
 
-    /// Ends the writer after what it has in hand, then leaves one record per key on disk.
+    /// Waits for queued writes to finish, then compacts the log to one record per key.
     pub fn close(self) -> Result<(), String> {
         drop(self.jobs);
         self.writer
@@ -173,7 +174,7 @@ fn format_on_disk(path: &Path) -> Result<u32, String> {
     record::format_of(&bytes)
 }
 
-/// Writes `entries` beside the data file, syncs, and renames over it.
+/// Atomically replaces the data file with one that contains only `entries`.
 fn compact(directory: &Path, format: u32, entries: &Entries) -> Result<(), String> {
     let path = directory.join("data.log");
     let aside = directory.join("data.log.new");
@@ -191,6 +192,7 @@ fn compact(directory: &Path, format: u32, entries: &Entries) -> Result<(), Strin
     result.map_err(|source: std::io::Error| format!("cannot save {}: {source}", path.display()))
 }
 
+/// Appends queued records in batches, with one sync per batch, then applies and acknowledges them.
 fn write_loop(mut file: File, queue: &mpsc::Receiver<Job>, entries: &RwLock<Entries>) {
     while let Ok(first) = queue.recv() {
         let mut batch = vec![first];
@@ -216,7 +218,7 @@ fn write_loop(mut file: File, queue: &mpsc::Receiver<Job>, entries: &RwLock<Entr
         let mut entries = entries.write().unwrap_or_else(PoisonError::into_inner);
         for (record, done) in batch {
             record.apply(&mut entries);
-            // The client may have gone away; its write is on disk all the same.
+            // The client may have disconnected. Its write is durable regardless.
             let _ = done.send(());
         }
     }

@@ -1,9 +1,10 @@
-//! The trailer that makes one build of the reference node into any number of releases.
-//! No process, no network and no fault behaviour lives here: only bytes at the end of a file.
+//! Reads and writes the trailer, which turns one build of the reference node into any number of
+//! releases. Appending a trailer to a copy of the binary is called minting.
 //!
-//! Layout, from the end of the file backwards: magic (16 bytes), SHA-256 of the JSON (32), length of
-//! the JSON (4, little-endian), the JSON. An ELF loader ignores bytes after the last segment, so the
-//! file stays runnable while its digest changes with every byte of the JSON.
+//! From the end of the file backwards, the trailer consists of a magic string (16 bytes), the
+//! SHA-256 of the JSON (32), the JSON's length (4, little-endian) and the JSON. The ELF loader
+//! ignores bytes after the last segment, so the file still runs, but each release has its own
+//! digest.
 
 use std::fmt;
 use std::fs::{self, File, OpenOptions};
@@ -18,32 +19,33 @@ const MAGIC: &[u8; 16] = b"reference-node/1";
 const DIGEST_LEN: u64 = 32;
 const FOOT_LEN: u64 = 4 + DIGEST_LEN + 16;
 
-/// A release names a version, a fault and a few nodes: far below this.
+/// A real trailer holds a version, a fault and a few node IDs, and is far smaller than this.
 const RELEASE_LEN_MAX: u64 = 64 * 1024;
 
-/// The version of an executable that carries no trailer: plainly not a release.
+/// The version that a binary without a trailer reports.
 const VERSION_UNMINTED: &str = "0.0.0-unminted";
 
-/// What one minted executable claims to be and how it misbehaves.
+/// The contents of a trailer: the version that the binary reports, and its fault.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Release {
     pub version: String,
-    /// As text (`kind` or `kind=argument`), so that this file needs to know no fault.
+    /// The fault as text (`kind` or `kind=argument`), so that this module does not depend on
+    /// `Fault`.
     pub fault: String,
-    /// Two releases that agree in everything else get different digests by it.
+    /// Gives otherwise identical releases different digests.
     #[serde(default)]
     pub salt: String,
-    /// The fault strikes only on these node ids; empty means on every node.
+    /// The node IDs on which the fault applies. Empty means all nodes.
     #[serde(default)]
     pub only_nodes: Vec<String>,
-    /// The fault strikes only from this start of the node on; 0 and 1 both mean from the first.
+    /// The first start at which the fault applies. Both 0 and 1 mean every start.
     #[serde(default)]
     pub from_start: u64,
 }
 
 impl Release {
-    /// A release that behaves well.
+    /// Returns a release without a fault.
     pub fn sound(version: &str) -> Self {
         Self {
             version: version.to_owned(),
@@ -91,11 +93,11 @@ impl std::error::Error for Error {
     }
 }
 
-/// Writes `base` (without a trailer of its own, if it has one) and `release` to `out`, mode 0755. Zeros between them make
-/// it as large as `size_min`.
+/// Copies `base` to `out` with mode 0755, and appends `release` in place of any existing trailer.
+/// The binary is padded with zeros to at least `size_min` bytes.
 ///
-/// A process that forks while `out` is open for writing makes a later start of `out` fail with
-/// "text file busy"; callers with threads use the `mint` subcommand instead of this function.
+/// If the process forks while `out` is open for writing, running `out` can fail with "text file
+/// busy". Multithreaded callers should use the `mint` subcommand instead.
 pub fn mint(base: &Path, out: &Path, size_min: u64, release: &Release) -> Result<(), Error> {
     let json = serde_json::to_vec(release).map_err(|source| Error::Io {
         doing: "encoding the release for",
@@ -138,8 +140,10 @@ pub fn mint(base: &Path, out: &Path, size_min: u64, release: &Release) -> Result
     file.sync_all().map_err(at("syncing", out))
 }
 
-/// Releases are copied and hashed all the time, and two thirds of an executable are for debuggers. Gives where the last
-/// part ends that is loaded, and no longer says what comes after it.
+/// Clears the section table fields of the ELF header, and returns the end of the last segment,
+/// where the caller truncates the file.
+///
+/// Tests copy and hash releases constantly, and two thirds of the binary is debug information.
 fn without_sections(file: &File, length: u64) -> io::Result<u64> {
     let mut header = [0; 64];
     file.read_exact_at(&mut header, 0)?;
@@ -163,7 +167,8 @@ fn without_sections(file: &File, length: u64) -> io::Result<u64> {
     Ok(end.min(length))
 }
 
-/// The release that `path` carries; an executable without a trailer is sound and unminted.
+/// Reads the release from the binary at `path`. Without a trailer, it has no fault and the version
+/// `0.0.0-unminted`.
 pub fn read(path: &Path) -> Result<Release, Error> {
     Ok(locate(path)?.map_or_else(|| Release::sound(VERSION_UNMINTED), |(_, release)| release))
 }
@@ -174,14 +179,14 @@ fn body_len(path: &Path) -> Result<u64, Error> {
         None => fs::metadata(path)
             .map(|metadata| metadata.len())
             .map_err(|source| Error::Io {
-                doing: "looking at",
+                doing: "reading the metadata of",
                 path: name(path),
                 source,
             }),
     }
 }
 
-/// The length of the executable before its trailer, and the trailer; `None` without a trailer.
+/// Returns the trailer's offset and contents, or `None` if the file has no trailer.
 fn locate(path: &Path) -> Result<Option<(u64, Release)>, Error> {
     let at = |doing: &'static str| {
         move |source| Error::Io {

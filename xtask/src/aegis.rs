@@ -1,5 +1,7 @@
-//! `cargo xtask aegis`: the real aegis-server of two versions under our daemons and behind HAProxy.
-//! Builds both versions, then runs the `real-aegis` example. `cargo xtask test` uses the same builds.
+//! `cargo xtask real-aegis`: rolls the real `aegis-server` between two versions behind HAProxy.
+//!
+//! Builds and caches both versions, then runs the `real-aegis` example. `cargo xtask test` uses the
+//! same builds.
 
 use std::fs;
 use std::os::unix::process::CommandExt;
@@ -12,10 +14,11 @@ use crate::step::{Failure, at, cargo, run, say, shown, succeeds};
 
 pub const OLD: &str = "0.2.6";
 pub const NEW: &str = "0.3.0";
-/// Tells the tests where both versions are.
+/// Environment variable that gives tests the directory with both builds.
 pub const VARIABLE: &str = "TESTED_AEGIS";
 
-/// What building aegis-server needs beyond ours: it brings OpenSSL's source along.
+/// Required tools, as (program, version flag, Debian package). `aegis-server` needs `make` and
+/// `perl` because it builds OpenSSL from source.
 const TOOLS: [(&str, &str, &str); 3] = [
     ("haproxy", "-v", "haproxy"),
     ("make", "--version", "make"),
@@ -30,7 +33,7 @@ pub fn verb(arguments: &[String]) -> Result<(), Failure> {
         .collect();
     if !missing.is_empty() {
         return Err(Failure(format!(
-            "the real database behind a real balancer needs programs that are missing. Run this line, then the command again:\n  sudo apt-get install --yes {}",
+            "tools needed for aegis-server and HAProxy are missing. Install them and try again:\n  sudo apt-get install --yes {}",
             missing.join(" ")
         )));
     }
@@ -48,10 +51,10 @@ pub fn verb(arguments: &[String]) -> Result<(), Failure> {
         .arg(format!("{OLD}={}", old.display()))
         .arg("--new")
         .arg(format!("{NEW}={}", new.display()))
-        // `-- --rounds 2` says the same as `--rounds 2`.
+        // Accept `-- --rounds 2` as well as `--rounds 2`.
         .args(arguments.iter().filter(|word| *word != "--"));
     say(shown(&play));
-    // Replacing this process gives it the terminal, its signals, and its own exit status.
+    // With `exec`, the example gets the terminal and its signals, and sets the exit status.
     let error = play.exec();
     Err(Failure(format!("cannot start {}: {error}", shown(&play))))
 }
@@ -68,7 +71,7 @@ fn cache() -> Result<PathBuf, Failure> {
     Ok(cache_home()?.join("aegis-updates").join("aegis-server"))
 }
 
-/// The executable of one version, built once per machine.
+/// Returns the path to one version of `aegis-server`, building it if it is not cached.
 pub fn server(ready: &Ready, version: &str) -> Result<PathBuf, Failure> {
     let root = cache()?.join(version);
     let executable = root.join("bin").join("aegis-server");
@@ -77,15 +80,17 @@ pub fn server(ready: &Ready, version: &str) -> Result<PathBuf, Failure> {
     }
     fs::create_dir_all(&root).map_err(at(root.display()))?;
     say(format!(
-        "aegis-server {version} is not on this machine yet; building it takes a while"
+        "building aegis-server {version}, which is not cached yet. This takes a while"
     ));
     run(&mut install(ready.target_directory(), version, &root))?;
     Ok(executable)
 }
 
-/// `--locked`, since a dependency of it is yanked; one target directory for both versions, which share
-/// most dependencies. Nobody measures this program, so it is compiled with little care for its speed. Cargo puts the
-/// executable into its place as the last thing it does.
+/// Returns the `cargo install` command for one version.
+///
+/// `--locked` is required because one of its dependencies is yanked. Both versions use one target
+/// directory, since they share most dependencies. The server is never benchmarked, so optimization
+/// is low. Cargo installs the binary last, so a binary that exists is complete.
 fn install(target_directory: &Path, version: &str, root: &Path) -> Command {
     let mut command = cargo();
     command

@@ -1,5 +1,8 @@
-//! `cargo xtask bench`: this program beside what people know, on this machine and in one run. What is compared is a ratio;
-//! the times themselves belong to the machine.
+//! `cargo xtask bench`: compares aegis-updates with etcd, `curl`, a manual update and fixed
+//! targets, and prints a Markdown table.
+//!
+//! All figures come from one run on one machine. Absolute times depend on the machine, so each row
+//! is judged by its ratio. The prefixes `P0` to `P7` group and sort the rows.
 
 mod etcd;
 mod ours;
@@ -12,25 +15,25 @@ use ours::{Tests, demo_s};
 use crate::setup;
 use crate::step::{Failure, say};
 
-/// Leaders that are killed, of either.
+/// Number of leader kills measured, for each of etcd and aegis-updates.
 const KILLS: usize = 20;
 const IDLE_S: u64 = 30;
-/// Than a careful person needs, a node may be away longer in a roll.
+/// How much longer than in a manual update a node may be out of rotation.
 const AWAY_MORE_MS: f64 = 50.0;
 
-/// One line of the table.
+/// One row of the table: a measurement and its baseline. Lower is better.
 struct Row {
     what: &'static str,
     ours: f64,
     theirs: f64,
     beside: &'static str,
     unit: &'static str,
-    /// Ours may be so many times theirs.
+    /// The highest acceptable ratio of `ours` to `baseline`.
     most: f64,
 }
 
 impl Row {
-    /// `bar`: ours may be so much, whatever theirs is.
+    /// Creates a row that shows a baseline but is judged against the absolute `target`.
     fn up_to(
         what: &'static str,
         ours: f64,
@@ -48,9 +51,9 @@ impl Row {
         }
     }
 
-    /// Where nobody else does the same.
+    /// Creates a row that has no baseline and is compared with `target` only.
     fn alone(what: &'static str, ours: f64, bar: f64, unit: &'static str) -> Self {
-        Self::up_to(what, ours, (bar, "the bar"), bar, unit)
+        Self::up_to(what, ours, (bar, "target"), bar, unit)
     }
 }
 
@@ -64,7 +67,7 @@ pub fn verb(arguments: &[String]) -> Result<(), Failure> {
     rows.extend(beside_etcd(&tests)?);
     rows.extend(growth(&tests)?);
     rows.push(Row::alone(
-        "P7 the demo from a fresh clone",
+        "P7 demo from a fresh clone",
         demo_s(&ready)?,
         120.0,
         "s",
@@ -80,27 +83,27 @@ fn rolls(tests: &Tests) -> Result<Vec<Row>, Failure> {
     let (by_hand, curl) = (value(&away, "by_hand_ms")?, value(&shared, "plain_ms")?);
     Ok(vec![
         Row::up_to(
-            "P0 a node out of the balancer (median)",
+            "P0 time out of rotation per node (median)",
             value(&away, "rolled_ms")?,
-            (by_hand, "a careful person"),
+            (by_hand, "manual update"),
             by_hand + AWAY_MORE_MS,
             "ms",
         ),
         Row::alone(
-            "P1 our own time for a node (median)",
+            "P1 overhead per node (median)",
             value(&away, "own_ms")?,
             50.0,
             "ms",
         ),
         Row::up_to(
-            "P4 200 MB until three hosts hold it",
+            "P4 download of 200 MB to three hosts",
             value(&shared, "shared_ms")?,
-            (curl, "three curl and sha256sum"),
+            (curl, "curl and sha256sum on three hosts"),
             curl / 0.9,
             "ms",
         ),
         Row::alone(
-            "P4 read at the origin",
+            "P4 share of the file read from the origin",
             100.0 * value(&shared, "origin_sent")?,
             110.0,
             "%",
@@ -110,7 +113,7 @@ fn rolls(tests: &Tests) -> Result<Vec<Row>, Failure> {
 
 fn beside_etcd(tests: &Tests) -> Result<Vec<Row>, Failure> {
     let mut etcd = Etcd::start()?;
-    say("etcd: idle, then its leaders are killed");
+    say("etcd: measuring idle cost, then failover");
     let (cpu, memory) = etcd.idle(Duration::from_secs(IDLE_S))?;
     let failover = etcd.failovers(KILLS)?;
     let mut rows = commits(&tests.commits(&etcd.leads_at()?)?)?;
@@ -118,7 +121,7 @@ fn beside_etcd(tests: &Tests) -> Result<Vec<Row>, Failure> {
     let (kills, seconds) = (KILLS.to_string(), IDLE_S.to_string());
     let killed = tests.of_daemons("measure::failover::failover", ("N", &kills))?;
     say(format!(
-        "after {} of {KILLS} kills the gate `members` allowed no progress; P2 is of the others",
+        "the `members` check blocked progress after {} of {KILLS} kills; P2 covers the others",
         value(&killed, "gated")?
     ));
     let handed = tests.of_daemons("measure::leadership::handoff", ("N", &kills))?;
@@ -131,14 +134,14 @@ fn beside_etcd(tests: &Tests) -> Result<Vec<Row>, Failure> {
     };
     rows.extend([
         Row::up_to(
-            "P2 leader killed, until the next entry (median)",
+            "P2 leader kill to next entry (median)",
             value(&killed, "median_ms")?,
             (failover, "etcd"),
             700.0,
             "ms",
         ),
         Row::alone(
-            "P2 the same, slowest",
+            "P2 leader kill to next entry (maximum)",
             value(&killed, "max_ms")?,
             1_500.0,
             "ms",
@@ -150,7 +153,7 @@ fn beside_etcd(tests: &Tests) -> Result<Vec<Row>, Failure> {
             "ms",
         ),
         Row::up_to(
-            "P5 idle follower, of a core",
+            "P5 idle follower, share of one core",
             most("core"),
             (cpu, "etcd"),
             0.5,
@@ -180,8 +183,8 @@ fn growth(tests: &Tests) -> Result<Vec<Row>, Failure> {
         Ok::<_, Failure>(Row::up_to(what, many, (few, "10 nodes"), few * 1.2, unit))
     };
     Ok(vec![
-        each("P6 1,000 nodes, log for each", "bytes", "B")?,
-        each("P6 1,000 nodes, CPU for each", "cpu_ms", "ms")?,
+        each("P6 1,000 nodes, log size per node", "bytes", "B")?,
+        each("P6 1,000 nodes, CPU per node", "cpu_ms", "ms")?,
         Row::alone(
             "P6 100,000 plans, status (p99)",
             value(&history, "status_ms")?,
@@ -197,13 +200,18 @@ fn growth(tests: &Tests) -> Result<Vec<Row>, Failure> {
     ])
 }
 
-/// Writes in a second, and how long one takes, by writers that wait for each.
+/// Builds the write throughput and latency rows from the output of `measure::commits`. Each writer
+/// waits for one write to commit before it sends the next.
 fn commits(told: &str) -> Result<Vec<Row>, Failure> {
     let found = |who: &str, writers: &str, name: &str| {
         let (who, writers) = (format!("who={who} "), format!("writers={writers} "));
         let mut lines = told.lines();
         let line = lines.find(|line| line.contains(&who) && line.contains(&writers));
-        let missing = || Failure(format!("no {name} was measured:\n{told}"));
+        let missing = || {
+            Failure(format!(
+                "{name} is missing from the benchmark output:\n{told}"
+            ))
+        };
         line.and_then(|line| number(line, name)).ok_or_else(missing)
     };
     let row = |what, writers, name, unit, most| {
@@ -216,7 +224,7 @@ fn commits(told: &str) -> Result<Vec<Row>, Failure> {
             most,
         })
     };
-    // Of a rate the ratio is turned round: more is better.
+    // Convert a rate to time per write, so that lower is better in every row.
     let rate = |what, writers, least: f64| {
         let Row { ours, theirs, .. } = row(what, writers, "rate", "", 0.0)?;
         Ok::<_, Failure>(Row {
@@ -229,32 +237,24 @@ fn commits(told: &str) -> Result<Vec<Row>, Failure> {
         })
     };
     Ok(vec![
-        row("P3 one writer, a write (median)", "1", "p50_ms", "ms", 0.6)?,
-        rate("P3 64 writers, time for each write", "64", 3.0)?,
-        row(
-            "P3 64 writers, slowest of a hundred",
-            "64",
-            "p99_ms",
-            "ms",
-            1.0,
-        )?,
-        rate("P3 256 writers, time for each write", "256", 2.0)?,
-        row(
-            "P3 256 writers, slowest of a hundred",
-            "256",
-            "p99_ms",
-            "ms",
-            1.0,
-        )?,
+        row("P3 one writer, latency (median)", "1", "p50_ms", "ms", 0.6)?,
+        rate("P3 64 writers, time per write", "64", 3.0)?,
+        row("P3 64 writers, latency (p99)", "64", "p99_ms", "ms", 1.0)?,
+        rate("P3 256 writers, time per write", "256", 2.0)?,
+        row("P3 256 writers, latency (p99)", "256", "p99_ms", "ms", 1.0)?,
     ])
 }
 
 fn value(text: &str, name: &str) -> Result<f64, Failure> {
     let found = text.lines().find_map(|line| number(line, name));
-    found.ok_or_else(|| Failure(format!("no {name} was measured:\n{text}")))
+    found.ok_or_else(|| {
+        Failure(format!(
+            "{name} is missing from the benchmark output:\n{text}"
+        ))
+    })
 }
 
-/// Of `name=12.5%`.
+/// Parses the number in a field such as `name=12.5%`.
 fn number(line: &str, name: &str) -> Option<f64> {
     let mut words = line.split_whitespace();
     let value = words.find_map(|word| word.strip_prefix(name)?.strip_prefix('='))?;
@@ -263,7 +263,7 @@ fn number(line: &str, name: &str) -> Option<f64> {
 
 fn table(rows: &[Row]) -> String {
     let mut text =
-        "| what | aegis-updates | beside it | ratio | at most |\n|---|---|---|---|---|\n"
+        "| Measurement | aegis-updates | Baseline | Ratio | Maximum ratio |\n|---|---|---|---|---|\n"
             .to_owned();
     for row in rows {
         let Row {

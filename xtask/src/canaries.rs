@@ -1,5 +1,9 @@
-//! `cargo xtask canaries [NAME …]`: wakes each planted bug in turn, runs its nets until one catches it, and prints which
-//! did and how fast. The bugs are in a copy of the sources; the product has none.
+//! `cargo xtask seeded-bugs [NAME …]`: checks that the test suites catch deliberately inserted
+//! bugs.
+//!
+//! Enables one seeded bug at a time, runs its suites until one fails, and prints which suite caught
+//! it and how long that took. The bugs are patched into a copy of the source, so the product never
+//! contains them.
 
 mod changes;
 mod list;
@@ -17,10 +21,10 @@ use crate::setup::{self, Ready};
 use crate::step::{Failure, at, say};
 
 const SEEDS_MAX: u64 = 6_000;
-/// Seeds run in one go: few, so that a bug that is caught early costs little.
+/// Simulation seeds per process. Small batches finish quickly if a bug is caught early.
 const SEEDS_AT_ONCE: u64 = 60;
 
-/// How a net caught a bug: its own words.
+/// The suite that caught a bug, and its failure message.
 #[derive(Debug, PartialEq)]
 struct Caught {
     net: String,
@@ -30,7 +34,7 @@ struct Caught {
 pub fn verb(arguments: &[String]) -> Result<(), Failure> {
     let known = |name: &String| CANARIES.iter().any(|canary| canary.name == name);
     if let Some(name) = arguments.iter().find(|name| !known(name)) {
-        return Err(Failure(format!("canaries knows no bug {name:?}")));
+        return Err(Failure(format!("unknown seeded bug {name:?}")));
     }
     let ready = setup::ready()?;
     let place = ready.target_directory().join("canaries");
@@ -41,11 +45,8 @@ pub fn verb(arguments: &[String]) -> Result<(), Failure> {
         if !arguments.is_empty() && !arguments.iter().any(|name| name == canary.name) {
             continue;
         }
-        say(format!("planted: {}", canary.name));
-        #[expect(
-            clippy::disallowed_methods,
-            reason = "tells how long a hunt took; decides nothing"
-        )]
+        say(format!("seeded bug: {}", canary.name));
+        #[expect(clippy::disallowed_methods, reason = "the duration is only printed")]
         let started = Instant::now();
         let caught = hunt(&ready, canary)?;
         let seconds = started.elapsed().as_secs();
@@ -65,11 +66,12 @@ pub fn verb(arguments: &[String]) -> Result<(), Failure> {
         return Ok(());
     }
     Err(Failure(format!(
-        "the nets have a hole: {} not caught",
+        "no suite caught these seeded bugs: {}",
         missed.join(", ")
     )))
 }
 
+/// Runs the bug's detectors in order until one catches it.
 fn hunt(ready: &Ready, canary: &Canary) -> Result<Option<Caught>, Failure> {
     for net in canary.nets {
         let caught = match net {
@@ -87,7 +89,7 @@ fn hunt(ready: &Ready, canary: &Canary) -> Result<Option<Caught>, Failure> {
     Ok(None)
 }
 
-/// The simulation's seeds, a few at a time, until one breaks an invariant.
+/// Runs simulation seeds in batches until one violates an invariant.
 fn by_seeds(ready: &Ready, canary: &Canary) -> Result<Option<Caught>, Failure> {
     let simulation = built_alone(ready, "simulation")?;
     for from in (1..=SEEDS_MAX).step_by(SEEDS_AT_ONCE as usize) {
@@ -106,20 +108,22 @@ fn by_seeds(ready: &Ready, canary: &Canary) -> Result<Option<Caught>, Failure> {
         }
         let said = said(&output);
         let broken = said.lines().rfind(|line| is_broken(line));
-        let told = broken.unwrap_or("a seed failed without a word").to_owned();
+        let told = broken
+            .unwrap_or("a seed failed without a message")
+            .to_owned();
         let net = "simulation".to_owned();
         return Ok(Some(Caught { net, told }));
     }
     Ok(None)
 }
 
-/// `seed 7: I2: what was wrong`.
+/// Returns true for a line such as `seed 7: I2: description`.
 fn is_broken(line: &str) -> bool {
     let numbered = |rest: &str| rest.split_once(": ").map(|(seed, _)| seed.parse::<u64>());
     matches!(line.strip_prefix("seed ").and_then(numbered), Some(Ok(_)))
 }
 
-/// A test of another net, which fails while the bug is in.
+/// Runs one test with the bug enabled. The bug is caught if the test fails.
 fn by_test(
     ready: &Ready,
     canary: &Canary,
@@ -149,14 +153,15 @@ fn by_test(
     }))
 }
 
-/// What the last panic said first: those before it may be of tasks that the test ended.
+/// Returns the start of the last panic message. Earlier panics may come from tasks that the test
+/// aborted.
 fn last_words(said: &str) -> String {
     let Some((_, after)) = said.rsplit_once("panicked at") else {
         return "failed".to_owned();
     };
     let mut lines = after.lines().skip(1).map(str::trim);
     let first = lines.next().unwrap_or("failed");
-    // Only where it was: what was wrong comes next.
+    // A line that ends in a colon is only a heading, such as `seed 7:`. The cause follows it.
     match lines.next() {
         Some(next) if first.ends_with(':') => format!("{first} {next}"),
         _ => first.to_owned(),

@@ -1,5 +1,7 @@
-//! How many tests each net ran, skipped and ignored, from nextest's own report and listing. Must
-//! not decide whether the run was good: nextest's exit status does.
+//! Prints how many tests passed, failed, were skipped or were ignored in each suite.
+//!
+//! The counts come from nextest's JUnit report and test listing. They are informational: nextest's
+//! exit status decides whether the run passed.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -10,7 +12,7 @@ use serde_json::Value;
 
 use crate::step::{Failure, answer, at};
 
-/// Printed even with nothing in them, because a net that has vanished is what one wants to see.
+/// Suites that always get a row, even with no tests, so that a missing suite is noticed.
 const NETS: [&str; 11] = [
     "library",
     "raft",
@@ -34,16 +36,18 @@ pub struct Report {
 struct Count {
     passed: usize,
     failed: usize,
-    /// Started and ended at once, saying `skipped: <why>`: the machine lacks what they need.
+    /// Tests that printed `skipped: <reason>` and returned, because the machine lacks a
+    /// requirement.
     skipped: usize,
-    /// Marked `#[ignore]` or left out by the profile, and never started.
+    /// Tests that never started, because of `#[ignore]` or the profile's filter.
     ignored: usize,
 }
 
 type Counts = BTreeMap<String, Count>;
 
 impl Report {
-    /// Nextest keeps reports in the workspace, wherever its target directory lies.
+    /// Locates the report. Nextest writes it inside the workspace, regardless of the target
+    /// directory.
     pub fn expected(workspace: &Path) -> Self {
         let profile = std::env::var("NEXTEST_PROFILE").unwrap_or_else(|_| "default".to_owned());
         Self {
@@ -54,7 +58,7 @@ impl Report {
         }
     }
 
-    /// A report of an earlier run must not be taken for that of one which did not get far.
+    /// Deletes the previous report, so that it is not counted if this run fails before writing one.
     pub fn forget(&self) {
         let _ = fs::remove_file(&self.path);
     }
@@ -95,8 +99,8 @@ fn attribute<'a>(element: &'a str, name: &str) -> Option<&'a str> {
     value.split_once('"').map(|(value, _)| value)
 }
 
-/// At the start of a line, or where libtest has begun the line with the element's tag or the
-/// test's name.
+/// Returns true if the test printed `skipped: ` at the start of a line. An XML tag or libtest's
+/// `test NAME ... ` prefix may precede it.
 fn says_skipped(case: &str) -> bool {
     let begins = |text: &str| text.trim_start().starts_with("skipped: ");
     let lines = case.lines().flat_map(|line| line.rsplit('>').next());
@@ -120,7 +124,7 @@ fn count_ignored(listed: &Value, counts: &mut Counts) {
     }
 }
 
-/// The net of a nextest binary id: `package`, `package::test` or `package::kind/name`.
+/// Maps a nextest binary ID (`package`, `package::test` or `package::kind/name`) to its suite.
 fn net(binary: &str) -> &str {
     let (package, target) = binary.split_once("::").unwrap_or((binary, ""));
     match package {
@@ -136,7 +140,7 @@ fn net(binary: &str) -> &str {
 fn table(counts: &Counts) -> String {
     let mut text = format!(
         "{:<12}{:>8}{:>8}{:>9}{:>9}\n",
-        "net", "passed", "failed", "skipped", "ignored"
+        "suite", "passed", "failed", "skipped", "ignored"
     );
     let first = NETS.into_iter().filter_map(|net| counts.get_key_value(net));
     let rest = counts

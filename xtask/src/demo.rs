@@ -1,5 +1,5 @@
-//! `cargo xtask demo`: builds the daemon, the reference node and the testbed, then becomes the testbed's demo.
-//! Holds nothing of what the demo shows.
+//! `cargo xtask demo`: builds the daemon, the reference node (a small test database) and the demo
+//! binary, then runs the demo. The demo itself is in `tests/testbed`.
 
 use std::os::unix::process::CommandExt;
 use std::process::Command;
@@ -9,7 +9,7 @@ use crate::step::{Failure, run, say, shown};
 
 pub fn verb(arguments: &[String]) -> Result<(), Failure> {
     let ready = setup::ready()?;
-    // Who has built the tests has all of it already.
+    // Reuse the `dev` build if there is one. Building the tests produces everything needed here.
     let (profile, directory) = match ready
         .target_directory()
         .join("debug/aegis-updates")
@@ -32,7 +32,7 @@ pub fn verb(arguments: &[String]) -> Result<(), Failure> {
         .arg(built.join("examples").join("reference-node"))
         .args(arguments);
     say(shown(&demo));
-    // Replacing this process gives the demo the terminal, its signals, and its own exit status.
+    // With `exec`, the demo gets the terminal and its signals, and sets the exit status.
     let error = demo.exec();
     Err(Failure(format!("cannot start {}: {error}", shown(&demo))))
 }

@@ -1,4 +1,5 @@
-//! `cargo xtask dist`: the program, compiled for hosts, as a Debian package with its unit and examples.
+//! `cargo xtask dist`: builds the Debian package, with the binary, its systemd unit and example
+//! configurations.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -17,25 +18,25 @@ const EXAMPLES: [&str; 6] = [
     "deploy/prometheus/alerts.yml",
     "deploy/grafana/aegis-updates.json",
 ];
-/// What hosts get: it compiles for twice as long as `release`.
+/// The Cargo profile of the packaged binary. It takes twice as long to compile as `release`.
 pub const SMALL: &str = "small";
 const SCRIPTS: [&str; 3] = ["postinst", "prerm", "postrm"];
 
 pub fn verb(arguments: &[String]) -> Result<(), Failure> {
     if let Some(argument) = arguments.first() {
         return Err(Failure(format!(
-            "dist takes no arguments, not {argument:?}"
+            "dist takes no arguments, got {argument:?}"
         )));
     }
     let made = package(&setup::ready()?, SMALL)?;
     say(format!(
-        "as root, on each host: apt install {}",
+        "to install, run as root on each host: apt install {}",
         made.display()
     ));
     Ok(())
 }
 
-/// `profile`: of cargo.
+/// Builds `aegis-updates` with the given Cargo profile and returns its path.
 pub fn program(ready: &Ready, profile: &str) -> Result<PathBuf, Failure> {
     run(ready
         .cargo()
@@ -44,6 +45,7 @@ pub fn program(ready: &Ready, profile: &str) -> Result<PathBuf, Failure> {
     Ok(ready.target_directory().join(profile).join("aegis-updates"))
 }
 
+/// Builds the Debian package with the given Cargo profile and returns its path.
 pub fn package(ready: &Ready, profile: &str) -> Result<PathBuf, Failure> {
     let program = program(ready, profile)?;
     let target = ready.target_directory();
@@ -65,7 +67,7 @@ impl Package<'_> {
     fn build(&self, out: &Path) -> Result<PathBuf, Failure> {
         let architecture = answer(Command::new("dpkg").arg("--print-architecture"))?;
         let architecture = architecture.trim();
-        // What it was linked with here, the oldest on which it is known to start.
+        // Depend on this machine's glibc version, the oldest that the binary is known to run on.
         let libc = answer(Command::new("getconf").arg("GNU_LIBC_VERSION"))?;
         let libc = libc.trim().trim_start_matches("glibc ").to_owned();
         let root = out.join("root");
@@ -116,7 +118,8 @@ impl Package<'_> {
 mod tests {
     use super::*;
 
-    /// dpkg on a directory of its own; the scripts see it as `DPKG_ROOT` and leave this machine's systemd alone.
+    /// Runs dpkg with a separate root. The maintainer scripts see `DPKG_ROOT` and do not touch this
+    /// machine's systemd.
     fn dpkg(root: &Path, arguments: &[&str]) {
         let done = Command::new("dpkg")
             .arg(format!("--root={}", root.display()))
@@ -142,7 +145,7 @@ mod tests {
         fs::create_dir_all(host.join("var/lib/dpkg")).unwrap();
         fs::write(host.join("var/lib/dpkg/status"), "").unwrap();
         let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
-        // Any program will do for what dpkg does with it.
+        // The test only exercises dpkg, so any binary works.
         let program = directory.join("aegis-updates");
         fs::copy("/bin/true", &program).unwrap();
         let state = host.join("var/lib/aegis-updates");
@@ -162,7 +165,7 @@ mod tests {
         assert!(!host.join("usr/bin/aegis-updates").exists());
         assert!(
             state.join("member.json").exists(),
-            "it may be installed again"
+            "--remove must keep the state for a reinstall"
         );
         dpkg(&host, &["--purge", "aegis-updates"]);
         assert!(!state.exists());

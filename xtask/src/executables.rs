@@ -1,4 +1,5 @@
-//! Where the test executables of the workspace are, for verbs that run one of them with variables of their own.
+//! Builds test binaries and finds their paths, for commands that run one directly with custom
+//! environment variables.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -6,18 +7,19 @@ use std::process::Command;
 use crate::setup::{FEATURES, Ready};
 use crate::step::{Failure, at, run};
 
-/// How the executables are compiled.
+/// How a test binary is compiled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Build {
-    /// As daily work and the tests are: what they compiled is used.
+    /// The `dev` profile, which reuses the artifacts of normal builds and tests.
     Daily,
-    /// Optimised, assertions kept: worth its minutes before a long run.
+    /// Optimized, with assertions enabled. The extra minutes of compilation pay off in a long run.
     Optimised,
-    /// As a release is, for measuring.
+    /// The unmodified release profile, for benchmarks.
     Released,
 }
 
-/// These still check themselves in an optimised build. All others are those of a release, which may be there already.
+/// Packages that keep debug assertions and overflow checks in an optimized build. The rest use the
+/// plain release profile, so existing artifacts are reused.
 const CHECKED: [&str; 4] = [
     "aegis-updates",
     "aegis-updates-raft",
@@ -31,7 +33,7 @@ const CHECKS: [&str; 3] = [
 ];
 
 impl Build {
-    /// What cargo is told besides.
+    /// Returns the extra `--config` arguments for cargo.
     fn settings(self) -> Vec<String> {
         let packages = match self {
             Self::Daily | Self::Released => &[][..],
@@ -44,9 +46,10 @@ impl Build {
     }
 }
 
-/// The path of a test executable of the package, built if need be.
+/// Builds the test binary `name` if necessary, and returns its path.
 pub fn built(ready: &Ready, name: &str, how: Build) -> Result<PathBuf, Failure> {
-    // Tests start the programs and the examples, and `test` makes only tests of the latter.
+    // Tests spawn the binaries and examples, but `cargo test` builds examples only as test
+    // harnesses.
     let mut started = ready.cargo();
     started.args(["build", "--workspace", "--bins", "--examples"]);
     let mut build = ready.cargo();
@@ -69,7 +72,8 @@ pub fn built(ready: &Ready, name: &str, how: Build) -> Result<PathBuf, Failure> 
     of(&mut build, name)
 }
 
-/// One that starts no program, in a directory where nothing else is built yet.
+/// Builds only the test binary `name`. Use it in an empty target directory, for a test that spawns
+/// no other binary.
 pub fn built_alone(ready: &Ready, name: &str) -> Result<PathBuf, Failure> {
     let mut build = ready.cargo();
     build
@@ -79,15 +83,18 @@ pub fn built_alone(ready: &Ready, name: &str) -> Result<PathBuf, Failure> {
     of(&mut build, name)
 }
 
-/// How much the seeds of a replay are to cost: many are worth a longer compilation.
+/// How many seeds the replay suite will run. Many seeds justify a slower, optimizing build.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Seeds {
     Few,
     Many,
 }
 
-/// The test executable whose runs can be replayed. It wants tokio's seeded scheduler, and so all that stands on tokio
-/// compiled apart: in a directory of its own, or each build would undo the other.
+/// Builds the replay suite's test binary and returns its path.
+///
+/// The suite needs tokio's seeded scheduler (`--cfg tokio_unstable`), so everything that depends on
+/// tokio is recompiled. It uses a separate target directory, because otherwise each build would
+/// invalidate the other.
 pub fn replayed(ready: &Ready, seeds: Seeds) -> Result<PathBuf, Failure> {
     let mut build = ready.cargo();
     build
@@ -108,6 +115,7 @@ pub fn replayed(ready: &Ready, seeds: Seeds) -> Result<PathBuf, Failure> {
 
 const REPLAY: &str = "replay";
 
+/// Runs a `cargo test --no-run` command and finds the binary `name` in its JSON output.
 fn of(build: &mut Command, name: &str) -> Result<PathBuf, Failure> {
     let output = build.output().map_err(at("cargo test --no-run"))?;
     if !output.status.success() {
@@ -116,7 +124,7 @@ fn of(build: &mut Command, name: &str) -> Result<PathBuf, Failure> {
     }
     let text = String::from_utf8_lossy(&output.stdout);
     let found = text.lines().find_map(|line| executable(line, name));
-    found.ok_or_else(|| Failure(format!("no test executable {name}")))
+    found.ok_or_else(|| Failure(format!("cargo built no test binary named {name}")))
 }
 
 fn executable(line: &str, name: &str) -> Option<PathBuf> {

@@ -1,5 +1,8 @@
-//! `cargo xtask hosts systemd|pm2 [--aegis|--data]`: databases that a process manager keeps are adopted on three hosts, each with
-//! a systemd of its own, and rolled. What happens there stands in tests/hosts/kept.sh.
+//! `cargo xtask lab systemd|pm2 [--aegis|--data]`: adopts and rolls databases that run under a
+//! process manager.
+//!
+//! The lab is three hosts on this machine, each with its own systemd. This module builds the Debian
+//! package and the releases. The scenario is in `tests/hosts/kept.sh`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -18,7 +21,7 @@ pub fn verb(arguments: &[String]) -> Result<(), Failure> {
         [manager @ ("systemd" | "pm2"), "--data"] => return data_checks(manager),
         _ => {
             return Err(Failure(
-                "hosts knows systemd | pm2 [--aegis | --data]".to_owned(),
+                "usage: cargo xtask lab systemd|pm2 [--aegis | --data]".to_owned(),
             ));
         }
     };
@@ -52,7 +55,7 @@ fn data_checks(manager: &str) -> Result<(), Failure> {
         .args(["--", "--ignored", "--nocapture", "real_aegis::packaged"]))
 }
 
-/// Three releases of the reference node; the last never gets healthy.
+/// Creates three releases of the reference node, the test database. The last never becomes healthy.
 fn minted(ready: &Ready) -> Result<Vec<(&'static str, PathBuf)>, Failure> {
     run(ready
         .cargo()

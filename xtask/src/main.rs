@@ -1,5 +1,12 @@
-//! The project's own commands, `cargo xtask <verb>`: one file per verb, dispatched here. Compiles
-//! nothing native, so that it can prepare a machine on which nothing else builds yet.
+//! Development commands, run as `cargo xtask <command>`. This file dispatches to one module per
+//! command.
+//!
+//! Most commands first call `setup`, which installs missing tools and builds RocksDB once per
+//! machine, and then run cargo or a test binary with the right environment. This crate has no
+//! native dependencies, so it compiles on a machine that cannot build the rest of the workspace
+//! yet.
+//!
+//! `docs/internals/testing.md` describes the test suites and benchmarks that these commands run.
 
 mod aegis;
 mod bench;
@@ -30,25 +37,42 @@ use std::process::ExitCode;
 use step::{Failure, say};
 
 const USAGE: &str = "\
-usage: cargo xtask <verb> [arguments]
-  test    set up, then format, lints and every test of the workspace, counted per net
-  simulate [--seeds N] [--from N] [--trace LINES]: the simulation, seed by seed
-  nets [--seeds N] [--rounds N] [--cuts N] [--hours N] [--from N] [--release] [NET …]: the nets as long as one
-          likes, and their table; --release compiles them optimised, for a long run
-  canaries [NAME …]: plant each bug of the list, and see which net catches it and how fast
-  mutants [FILE …]: change the pure floors one place at a time, and see whether a test notices
-  demo    set up, build, and roll three daemons of this machine under traffic; `--help` follows
-  dist    set up, compile for hosts, and make a Debian package with unit and examples
-  matrix  set up, then every cell of the crash matrix on real daemons (most of an hour)
-  measure failover | handoff | calm | away | idle | sharing | rehearsal | watchers | page | crowd: one benchmark
-  bench   rolls, leadership, writes, downloads, idling and growth beside etcd, curl and their bars, from one run
-  aegis [--rounds N [--from N]]: set up, then the real aegis-server 0.2.6 and 0.3.0 behind HAProxy (builds both
-          once); with rounds, 0.2.6 → 0.3.0 → back so often, the leader's daemon killed in every second one
-  hosts systemd | pm2 [--aegis | --data]: databases that one of them keeps are adopted on three hosts under load, and rolled
-          while daemons are killed, power is cut and a release is bad; as root
-  fixture COMMIT: build a released commit and record its stored data as a test fixture
-  upgrade build the released commits, and upgrade running clusters of them to this build
-  setup   install what the build needs, build RocksDB once, print the variables that use it";
+usage: cargo xtask <command> [arguments]
+
+Build:
+  setup    Install build dependencies, build RocksDB once, and print the variables that use it
+  demo     Roll out a release on three local daemons under traffic (see `demo --help`)
+  dist     Build the Debian package, with the systemd unit and example configurations
+
+Test:
+  test     Check formatting and lints, run every test, and print counts per suite
+  simulate [--seeds N] [--from N] [--trace LINES] [--failures N]
+           Run the simulation for a range of seeds
+  suites [--seeds N] [--rounds N] [--cuts N] [--hours N] [--from N] [--release] [SUITE ...]
+           Run the long suites and print a table of results. --release optimizes them
+  seeded-bugs [NAME ...]
+           Enable each seeded bug in turn, and report which suite catches it and how fast
+  mutants [FILE ...]
+           Run mutation tests on the pure layers
+  crash-matrix
+           Run every cell of the crash matrix on real daemons (takes most of an hour)
+  real-aegis [--rounds N [--from N]]
+           Roll the real aegis-server from 0.2.6 to 0.3.0 behind HAProxy. With --rounds, roll
+           forward and back N times, and kill the leader's daemon in every second round
+  lab systemd|pm2 [--aegis | --data]
+           Adopt and roll databases under a process manager on three local hosts, under load,
+           with killed daemons, a power cut and a bad release. Needs root
+
+Compatibility:
+  fixture COMMIT
+           Build a released commit and record its stored data as a test fixture
+  upgrade  Build the released commits, and upgrade running clusters of them to this build
+
+Benchmarks:
+  measure failover|handoff|calm|away|idle|sharing|rehearsal|watchers|page|crowd
+           Run one benchmark
+  bench    Compare rolls, failover, writes, downloads, idle cost and growth with etcd, curl
+           and target values";
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -63,28 +87,29 @@ fn main() -> ExitCode {
 
 fn dispatched(arguments: &[String]) -> Result<(), Failure> {
     match arguments.split_first() {
+        // The second name in an arm is an undocumented alias.
         Some((verb, rest)) => match verb.as_str() {
             "test" => test::verb(rest),
             "demo" => demo::verb(rest),
             "fixture" => released::fixture(rest),
             "upgrade" => released::upgrade(rest),
             "dist" => dist::verb(rest),
-            "aegis" => aegis::verb(rest),
-            "hosts" => hosts::verb(rest),
-            "matrix" => matrix::verb(rest),
+            "real-aegis" | "aegis" => aegis::verb(rest),
+            "lab" | "hosts" => hosts::verb(rest),
+            "crash-matrix" | "matrix" => matrix::verb(rest),
             "measure" => measure::verb(rest),
             "bench" => bench::verb(rest),
             "setup" => setup::verb(rest),
-            "nets" => nets::verb(rest),
-            "canaries" => canaries::verb(rest),
+            "suites" | "nets" => nets::verb(rest),
+            "seeded-bugs" | "canaries" => canaries::verb(rest),
             "mutants" => mutants::verb(rest),
             "simulate" => simulate::verb(rest),
             "help" | "--help" | "-h" => {
                 println!("{USAGE}");
                 Ok(())
             }
-            other => Err(Failure(format!("no verb {other:?}\n{USAGE}"))),
+            other => Err(Failure(format!("unknown command {other:?}\n{USAGE}"))),
         },
-        None => Err(Failure(format!("no verb given\n{USAGE}"))),
+        None => Err(Failure(format!("missing command\n{USAGE}"))),
     }
 }

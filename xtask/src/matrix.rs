@@ -1,5 +1,5 @@
-//! `cargo xtask matrix`: every cell of the crash matrix on real daemons, one after the other, with its
-//! table. The cells and what must come of them are in tests/daemons.
+//! `cargo xtask crash-matrix`: runs every cell of the crash matrix in turn on real daemons, and
+//! prints a table. `tests/daemons` defines the cells and their expected outcomes.
 
 use crate::setup::{self, FEATURES};
 use crate::step::{Failure, run};
@@ -7,7 +7,7 @@ use crate::step::{Failure, run};
 pub fn verb(arguments: &[String]) -> Result<(), Failure> {
     if let Some(argument) = arguments.first() {
         return Err(Failure(format!(
-            "matrix runs every cell and takes no arguments, not {argument:?}"
+            "crash-matrix takes no arguments, got {argument:?}"
         )));
     }
     let ready = setup::ready()?;
@@ -15,7 +15,8 @@ pub fn verb(arguments: &[String]) -> Result<(), Failure> {
         .cargo()
         .args(["build", "--workspace", "--bins", "--examples"])
         .args(FEATURES))?;
-    // The table comes as it grows; nextest would end a test that takes most of an hour.
+    // Use `cargo test`, which prints rows as they finish. Nextest would time out a test that runs
+    // for most of an hour.
     run(ready
         .cargo()
         .args(["test", "--test", "daemons"])

@@ -1,15 +1,26 @@
-//! `cargo xtask measure`: figures of leadership on real daemons, and of what watchers cost, one line each; and
-//! screenshots of the web page. What is measured, and how, is in tests/daemons/measure and tests/doors/watchers.rs.
+//! `cargo xtask measure`: runs one benchmark, or takes screenshots of the web page.
+//!
+//! Each benchmark is an ignored test, mostly in `tests/daemons/measure`. This module selects the
+//! test and passes the flags to it as environment variables.
 
 use crate::aegis;
 use crate::setup::{self, FEATURES};
 use crate::step::{Failure, run};
 
-const KNOWN: &str = "failover [--frozen] [--count N] | handoff [--count N] | calm [--minutes N] [--busy THREADS] \
-     | away [--count N] | idle [--seconds N] | sharing [--megabytes N] | rehearsal | watchers | page | crowd [--minutes N], and with real daemons --program FILE to measure another build of them";
+const KNOWN: &str = "  failover [--frozen] [--count N]
+  handoff [--count N]
+  calm [--minutes N] [--busy THREADS]
+  away [--count N]
+  idle [--seconds N]
+  sharing [--megabytes N]
+  rehearsal
+  watchers
+  page
+  crowd [--minutes N]
+Benchmarks that run real daemons accept --program FILE to measure another build.";
 
 pub fn verb(arguments: &[String]) -> Result<(), Failure> {
-    let usage = || Failure(format!("measure knows {KNOWN}"));
+    let usage = || Failure(format!("usage: cargo xtask measure <benchmark>\n{KNOWN}"));
     let (what, mut rest) = arguments.split_first().ok_or_else(usage)?;
     let tests: &[(&str, &str)] = match what.as_str() {
         "failover" => &[("daemons", "measure::failover::failover")],
@@ -42,7 +53,7 @@ pub fn verb(arguments: &[String]) -> Result<(), Failure> {
         };
         let (value, others) = rest.split_first().ok_or_else(usage)?;
         let value = match variable {
-            // Tests run in their package's directory.
+            // Tests run in their package's directory, so the path must be absolute.
             "UPDATER" => std::path::absolute(value)
                 .map_err(|error| error.to_string())?
                 .display()

@@ -1,11 +1,14 @@
-//! `cargo xtask mutants [FILE …]`: changes the pure floors one place at a time, in a copy of the sources, and sees whether
-//! their tests or a share of the simulation's seeds notice. What is left out and why stands in `.cargo/mutants.toml`.
-//! Outside continuous integration: each change is compiled.
+//! `cargo xtask mutants [FILE …]`: runs `cargo-mutants` on the pure layers, the code that does no
+//! I/O.
+//!
+//! The unit tests or a short simulation run must catch each mutant. `.cargo/mutants.toml` lists the
+//! exclusions with reasons. CI does not run this, because every mutant needs a compilation.
 
 use crate::setup::{self, FEATURES};
 use crate::step::{Failure, at, cargo, run, succeeds};
 
-/// Where rules live; the other rooms are words, which the tests of the faces read.
+/// The modules that contain the rules. The other pure modules mostly define types and messages,
+/// which the API and CLI tests cover.
 const DEFAULT: [&str; 4] = [
     "src/base/**",
     "src/machine/**",
@@ -13,7 +16,8 @@ const DEFAULT: [&str; 4] = [
     "src/agent/machine/**",
 ];
 const SEEDS: &str = "60";
-/// Of the simulation: they take longer than all other tests together, and notice what seeds do.
+/// Simulation tests to skip. They take longer than all other tests together, and catch the same
+/// mutants as the seeds.
 const SLOW: [&str; 2] = ["explorer", "the_same_seed"];
 
 pub fn verb(files: &[String]) -> Result<(), Failure> {
@@ -38,6 +42,7 @@ pub fn verb(files: &[String]) -> Result<(), Failure> {
         .args(SLOW.map(|test| ["--skip", test]).concat())
         .env("SEEDS", SEEDS)
         .env("FAILURES", "1")
-        // Kept from run to run, and apart: no changed program may lie where the tests look for the real one.
+        // A separate, persistent target directory, so that other tests never pick up a mutated
+        // binary.
         .env("CARGO_TARGET_DIR", place.join("build")))
 }

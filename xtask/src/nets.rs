@@ -1,6 +1,8 @@
-//! `cargo xtask nets [--seeds N] [--rounds N] [--cuts N] [--hours N] [--from N] [--release] [NET …]`: the nets that
-//! CI runs a share of, as long as one likes, and a table of what they met. Must not judge: a net's own exit
-//! status does.
+//! `cargo xtask suites [--seeds N] [--rounds N] [--cuts N] [--hours N] [--from N] [--release]
+//! [SUITE …]`: runs the suites for longer than CI does.
+//!
+//! Prints a table of runs, violations, injected faults and coverage. The table is informational:
+//! each suite's exit status decides whether it passed.
 
 mod list;
 mod table;
@@ -17,7 +19,7 @@ use crate::executables::{Build, Seeds, built, replayed};
 use crate::setup::{self, Ready};
 use crate::step::{Failure, at, say};
 
-/// The flags, and what each says to the tests.
+/// Each flag, with the environment variable that passes it to the tests.
 const FLAGS: [(&str, &str); 5] = [
     ("--seeds", "SEEDS"),
     ("--rounds", "ROUNDS"),
@@ -38,7 +40,7 @@ pub fn verb(arguments: &[String]) -> Result<(), Failure> {
         if !wanted.is_empty() && !wanted.contains(&net.name) {
             continue;
         }
-        say(format!("net {}", net.name));
+        say(format!("running suite {}", net.name));
         let line = run(&ready, net, &told, build)?;
         if line.failed {
             failed.push(net.name);
@@ -49,7 +51,7 @@ pub fn verb(arguments: &[String]) -> Result<(), Failure> {
     if failed.is_empty() {
         return Ok(());
     }
-    Err(Failure(format!("failed: {}", failed.join(", "))))
+    Err(Failure(format!("failed suites: {}", failed.join(", "))))
 }
 
 type Told = BTreeMap<&'static str, String>;
@@ -67,7 +69,7 @@ fn parsed(arguments: &[String]) -> Result<Asked, Failure> {
     while let Some(argument) = rest.next() {
         if let Some((_, variable)) = FLAGS.iter().find(|(flag, _)| flag == argument) {
             let number = rest.next().filter(|value| value.parse::<u64>().is_ok());
-            let number = number.ok_or_else(|| Failure(format!("{argument} wants a number")))?;
+            let number = number.ok_or_else(|| Failure(format!("{argument} requires a number")))?;
             told.insert(variable, number.clone());
         } else if argument == "--release" {
             build = Build::Optimised;
@@ -77,7 +79,7 @@ fn parsed(arguments: &[String]) -> Result<Asked, Failure> {
             let names: Vec<_> = NETS.iter().map(|net| net.name).collect();
             let names = names.join(", ");
             return Err(Failure(format!(
-                "nets knows no {argument:?}; nets: {names}"
+                "unknown suite or flag {argument:?}; available suites: {names}"
             )));
         }
     }
@@ -88,12 +90,13 @@ fn parsed(arguments: &[String]) -> Result<Asked, Failure> {
     })
 }
 
+/// Builds and runs one suite, echoing its output, and returns its table row.
 fn run(ready: &Ready, net: &Net, told: &Told, build: Build) -> Result<Line, Failure> {
     let path = match net.built {
         Built::Together => built(ready, net.executable, build)?,
         Built::Replayed => replayed(ready, Seeds::Many)?,
     };
-    // One for both, since a net may say its line on either.
+    // Merge stdout and stderr, because a suite may print its summary to either.
     let (heard, said) = std::io::pipe().map_err(at("a pipe"))?;
     let mut command = Command::new(&path);
     ready.tell(&mut command);
@@ -104,15 +107,13 @@ fn run(ready: &Ready, net: &Net, told: &Told, build: Build) -> Result<Line, Fail
         .envs(told)
         .stdout(said.try_clone().map_err(at("a pipe"))?)
         .stderr(said);
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "tells how long a net ran; decides nothing"
-    )]
+    #[expect(clippy::disallowed_methods, reason = "the duration is only printed")]
     let started = Instant::now();
     let mut child = command.spawn().map_err(at(path.display()))?;
     let mut line = Line::new(net.name);
     let mut ran = false;
-    // Its ends of the pipe close with the child's.
+    // `command` holds the write ends of the pipe. Drop it, so that reading ends when the child
+    // exits.
     drop(command);
     for text in BufReader::new(heard).lines().map_while(Result::ok) {
         println!("{text}");
@@ -143,7 +144,7 @@ mod tests {
     #[test]
     fn flags_and_names_are_told_apart_and_rubbish_is_refused() {
         let Ok(asked) = of("--seeds 5 --release simulation") else {
-            panic!("it is well formed");
+            panic!("valid arguments were rejected");
         };
         assert_eq!(asked.told.get("SEEDS").map(String::as_str), Some("5"));
         assert_eq!(asked.wanted, ["simulation"]);

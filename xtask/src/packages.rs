@@ -1,6 +1,9 @@
-//! The system packages that building RocksDB and its bindings needs on Debian, and what tests look
-//! through: installed when we may. What the build needs is otherwise named in a line to run; tests say
-//! themselves that they were skipped. Must not touch anything when nothing is missing.
+//! Installs the Debian packages that the RocksDB build and the tests need, as root or through
+//! passwordless sudo.
+//!
+//! Without that permission, a missing build dependency is an error that shows the command to run,
+//! and tests that lack a tool report themselves as skipped. If nothing is missing, the machine is
+//! not changed.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,10 +11,10 @@ use std::process::Command;
 
 use crate::step::{Failure, run, say, succeeds};
 
-/// Where Debian puts it; elsewhere the rounds leave out what needs it.
+/// Debian's path for libfaketime. Without it, the daemon tests omit clock changes.
 const FAKETIME: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketime.so.1";
 
-/// Programs that tests with the real aegis-server use, each with its package. That server builds
+/// Tools for the tests with the real `aegis-server`, as (program, package). That server builds
 /// OpenSSL from source.
 const TEST_TOOLS: [(&str, &str); 5] = [
     ("haproxy", "haproxy"),
@@ -35,7 +38,7 @@ fn is_installed(program: &str) -> bool {
         .any(|directory| Path::new(directory).join(program).exists())
 }
 
-/// Looks at this machine, then does what `decision` says.
+/// Checks what this machine lacks and installs it, if permitted.
 pub fn install_missing() -> Result<(), Failure> {
     let machine = Machine {
         cxx: std::env::var_os("CXX").is_some() || succeeds(Command::new("c++").arg("--version")),
@@ -64,11 +67,12 @@ pub fn install_missing() -> Result<(), Failure> {
                 .args(packages))
         }
         Decision::Tell { line } => Err(Failure(format!(
-            "building RocksDB needs packages that this user may not install. Run this line, then the command again:\n  {line}"
+            "building RocksDB needs packages that this user cannot install. Install them and try again:\n  {line}"
         ))),
     }
 }
 
+/// What is installed on this machine, and whether this user can install more.
 struct Machine {
     cxx: bool,
     libclang: bool,
@@ -101,11 +105,11 @@ fn decision(machine: &Machine) -> Decision {
         packages.extend(["clang", "libclang-dev"]);
     }
     let may_install = machine.apt_get && (machine.root || machine.sudo);
-    // Sweeps over system calls look through it; nothing is built with it.
+    // Only the system call sweeps need strace.
     if !machine.strace && may_install {
         packages.push("strace");
     }
-    // Rounds of real daemons move a clock with it.
+    // Only the daemon tests that shift a clock need libfaketime.
     if !machine.faketime && may_install {
         packages.push("libfaketime");
     }
@@ -138,12 +142,12 @@ fn apt_get(through_sudo: bool) -> Command {
     } else {
         command.env("DEBIAN_FRONTEND", "noninteractive");
     }
-    // Our standard output is for data: `eval "$(cargo xtask setup)"` must not meet apt's words.
+    // Keep apt's output off stdout, which `eval "$(cargo xtask setup)"` evaluates.
     command.stdout(std::io::stderr());
     command
 }
 
-/// The effective user from `/proc`, which spares a dependency on a syscall crate.
+/// Reads the effective user ID from `/proc`, which avoids depending on a syscall crate.
 fn current_uid() -> Option<u32> {
     let status = fs::read_to_string("/proc/self/status").ok()?;
     effective_uid(&status)
@@ -154,7 +158,7 @@ fn effective_uid(status: &str) -> Option<u32> {
     line.split_whitespace().nth(1)?.parse().ok()
 }
 
-/// The places where bindgen's loader looks on Linux.
+/// Looks for libclang in the directories that bindgen searches on Linux.
 fn has_libclang() -> bool {
     if let Some(path) = std::env::var_os("LIBCLANG_PATH") {
         let path = PathBuf::from(path);

@@ -1,5 +1,5 @@
-//! PM2, under which many run their databases, for the tests that have one kept by it: kept beside the RocksDB build.
-//! Where it cannot be installed those tests say that they are skipped.
+//! Installs the PM2 process manager into the user's cache directory, for tests that run a database
+//! under it. If the installation fails, those tests are skipped.
 
 use std::fs;
 use std::path::PathBuf;
@@ -9,10 +9,12 @@ use crate::step::{at, run, say};
 
 const VERSION: &str = "7.0.4";
 
-/// The variable by which its tests find it. PM2 itself reads those that begin with its name.
+/// Environment variable that gives tests the path to PM2. It must not start with `PM2`, because PM2
+/// itself reads such variables.
 pub const VARIABLE: &str = "TESTED_PM2";
 
-/// The program, installed if it was not; `None`, and a word on why, where that is not possible.
+/// Returns the path to PM2, installing it if necessary. If that fails, prints the reason and
+/// returns `None`.
 pub fn program() -> Option<PathBuf> {
     let directory = crate::rocksdb::cache_home().ok()?;
     let directory = directory
@@ -33,7 +35,9 @@ pub fn program() -> Option<PathBuf> {
     match installed {
         Ok(()) => Some(program),
         Err(failure) => {
-            say(format!("without pm2 its tests are skipped: {failure}"));
+            say(format!(
+                "cannot install PM2, so its tests will be skipped: {failure}"
+            ));
             None
         }
     }

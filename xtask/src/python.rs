@@ -1,7 +1,9 @@
-//! What tests need of Python: the schema fuzzer that `tests/fuzz` runs against a live member, and another
-//! implementation of TUF, with whose release repositories ours must agree. Both lie beside the RocksDB build in a
-//! directory of their own, pinned in `python.txt`. Where that cannot be installed their tests say that they are
-//! skipped; nothing else needs it.
+//! Installs the Python packages that tests use into a virtual environment in the user's cache
+//! directory.
+//!
+//! `tests/fuzz` runs schemathesis against a live member, and python-tuf checks that our release
+//! repositories interoperate with another TUF implementation. `python.txt` pins the versions. If
+//! the installation fails, only those tests are skipped.
 
 use std::fs;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -11,13 +13,14 @@ use std::process::Command;
 use crate::step::{Failure, at, run, say, succeeds};
 
 const PINNED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/python.txt");
-/// Written last: a directory without it was left half made.
+/// Marker file, written last. A directory without it is an incomplete installation.
 const READY: &str = "ready";
 
-/// The variable by which tests find the interpreter.
+/// Environment variable that gives tests the path to the interpreter.
 pub const VARIABLE: &str = "TESTED_PYTHON";
 
-/// The interpreter, with all that is pinned; `None`, and a word on why, where that is not possible.
+/// Returns the interpreter of the virtual environment, creating it if necessary. If that fails,
+/// prints the reason and returns `None`.
 pub fn program() -> Option<PathBuf> {
     let pinned = fs::read_to_string(PINNED).ok()?;
     let mut hasher = DefaultHasher::new();
@@ -34,7 +37,7 @@ pub fn program() -> Option<PathBuf> {
         Ok(()) => Some(program),
         Err(failure) => {
             say(format!(
-                "without Python's packages their tests are skipped: {failure}"
+                "cannot install the Python packages, so their tests will be skipped: {failure}"
             ));
             None
         }
@@ -43,7 +46,9 @@ pub fn program() -> Option<PathBuf> {
 
 fn installed(directory: &Path) -> Result<(), Failure> {
     if !succeeds(Command::new("python3").args(["-m", "venv", "--help"])) {
-        return Err(Failure("there is no python3 with venv".to_owned()));
+        return Err(Failure(
+            "python3 with the venv module is not available".to_owned(),
+        ));
     }
     if directory.exists() {
         fs::remove_dir_all(directory).map_err(at(directory.display()))?;
@@ -53,7 +58,7 @@ fn installed(directory: &Path) -> Result<(), Failure> {
     quiet(
         Command::new(directory.join("bin/pip"))
             .args(["install", "--quiet", "--disable-pip-version-check"])
-            // Where there is no network one does not wait for one.
+            // Fail quickly if there is no network.
             .args(["--retries", "1", "--timeout", "20"])
             .args(["--requirement", PINNED]),
     )?;

@@ -35,7 +35,7 @@ pub fn upgrade(arguments: &[String]) -> Result<(), Failure> {
     run_test(&ready, FORMAT_1, "compat", "live_migration::")
 }
 
-/// Runs the ignored tests that match `filter`, and tells them where the released build is.
+/// Builds `commit`, then runs the ignored tests that match `filter` with the path to that build.
 fn run_test(ready: &Ready, commit: &str, binary: &str, filter: &str) -> Result<(), Failure> {
     let (commit, program) = build(ready, commit)?;
     run(ready
@@ -72,7 +72,8 @@ fn build(ready: &Ready, commit: &str) -> Result<(String, PathBuf), Failure> {
         .arg("-xf")
         .arg(&archive)
         .current_dir(&source))?;
-    // Fixtures need fail points and frequent Raft snapshots. The feature had two names.
+    // Fixtures need fail points and frequent Raft snapshots. The format 1 release has a different
+    // name for that feature.
     let feature = match commit.as_str() {
         FORMAT_1 => "aegis-updates/sabotage",
         _ => "aegis-updates/testing",

@@ -1,11 +1,13 @@
-//! Builds RocksDB once per machine, outside every clone, from the source that `librocksdb-sys`
-//! bundles. Must not decide what the project does with it: callers get a directory.
+//! Builds RocksDB once per machine from the source that `librocksdb-sys` bundles, and caches the
+//! library outside the repository.
 //!
-//! The crate itself compiles 344 translation units, about half an hour on two cores, and headers
-//! are most of that. Here the same sources go into six units of `#include` lines: about six
-//! minutes. The result is kept under a key of crate version, compiler and flags, and the crate
-//! links it through `ROCKSDB_LIB_DIR` and `ROCKSDB_STATIC`. Without those two a plain
-//! `cargo build` compiles the bundled source as ever.
+//! The crate's own build compiles 344 translation units. That takes about half an hour on two
+//! cores, mostly for parsing headers. This module combines the same sources into six units of
+//! `#include` lines (a unity build), which takes about six minutes.
+//!
+//! The cache key consists of the crate version, the compiler and the flags. The crate links the
+//! cached library if `ROCKSDB_LIB_DIR` and `ROCKSDB_STATIC` are set. Without them, `cargo build`
+//! compiles the bundled source as usual.
 
 mod kept;
 mod units;
@@ -19,6 +21,7 @@ use crate::step::{Failure, answer, at, say};
 pub use kept::cache_home;
 use units::Compiler;
 
+/// The cached RocksDB library for one crate version and compiler. It may not be built yet.
 pub struct Library {
     source: Crate,
     compiler: Compiler,
@@ -36,12 +39,12 @@ impl Library {
         })
     }
 
-    /// The directory that holds `librocksdb.a`, once it is made.
+    /// Returns the cache directory that holds `librocksdb.a` after the build.
     pub fn place(&self) -> PathBuf {
         self.home.join(key(&self.source.version, &self.compiler))
     }
 
-    /// Builds it if this machine has none.
+    /// Builds the library unless an intact copy is cached.
     pub fn make(&self) -> Result<(), Failure> {
         let place = self.place();
         if kept::is_whole(&place) {
@@ -61,8 +64,10 @@ fn key(crate_version: &str, compiler: &Compiler) -> String {
     format!("{crate_version}-c++{}-{recipe:016x}", compiler.version)
 }
 
-/// Compiles aside and renames at the end, so that a kept directory is always a whole one. Units of
-/// an interrupted build are taken up again: each object gets its name only when it is complete.
+/// Builds in a staging directory and renames it at the end, so that a cache entry is always
+/// complete.
+///
+/// An interrupted build resumes: an object file gets its final name only when it is complete.
 fn build(source: &Crate, compiler: &Compiler, place: &Path) -> Result<(), Failure> {
     let aside = place.with_file_name(format!(
         "{}.building",
@@ -80,7 +85,7 @@ fn build(source: &Crate, compiler: &Compiler, place: &Path) -> Result<(), Failur
 
     let archive = aside.join("librocksdb.a");
     let objects = units.iter().map(|unit| unit.with_extension("o"));
-    // `ar` would add to what an interrupted run left; most often there is nothing.
+    // `ar` would append to an archive left by an interrupted run. Usually there is none.
     let _ = fs::remove_file(&archive);
     answer(Command::new("ar").arg("crs").arg(&archive).args(objects))?;
     let description = format!(
@@ -98,13 +103,13 @@ fn build(source: &Crate, compiler: &Compiler, place: &Path) -> Result<(), Failur
         .map_err(at(archive.display()))?;
     if place.exists() {
         say(format!(
-            "rocksdb: {} does not match its manifest and is replaced",
+            "rocksdb: replacing {}, which does not match its manifest",
             place.display()
         ));
         fs::remove_dir_all(place).map_err(at(place.display()))?;
     }
     fs::rename(&aside, place).map_err(at(place.display()))?;
-    say(format!("rocksdb: kept in {}", place.display()));
+    say(format!("rocksdb: cached in {}", place.display()));
     Ok(())
 }
 

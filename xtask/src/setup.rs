@@ -1,5 +1,7 @@
-//! `cargo xtask setup`: everything a build needs beyond Rust and gcc. The other verbs begin with
-//! it; a second run finds all in place and changes nothing.
+//! `cargo xtask setup`: installs and builds everything that the workspace needs besides Rust and
+//! gcc.
+//!
+//! The other commands run this step first. It is idempotent.
 
 use std::ffi::OsString;
 use std::panic::resume_unwind;
@@ -11,12 +13,13 @@ use crate::source::Metadata;
 use crate::step::{Failure, cargo, say};
 use crate::{packages, pm2, python, rocksdb};
 
-/// Every build of ours, tests and demo alike, uses the whole workspace and this
-/// feature: cargo unifies the features of what it builds together, so a command that leaves one
-/// out would compile half of the dependencies a second time.
+/// Feature flags shared by the test and demo builds, which also all select the whole workspace.
+///
+/// Cargo unifies features across the packages in one build. A command that selected different
+/// packages or features would recompile half of the dependencies.
 pub const FEATURES: [&str; 2] = ["--features", "aegis-updates/testing"];
 
-/// A machine that is ready: hands out cargo commands that link the kept RocksDB.
+/// A prepared build environment. Creates cargo commands that link the cached RocksDB library.
 pub struct Ready {
     rocksdb: PathBuf,
     python: Option<PathBuf>,
@@ -26,11 +29,13 @@ pub struct Ready {
     lints: bool,
 }
 
+/// Installs and builds whatever is missing, and returns the environment.
 pub fn ready() -> Result<Ready, Failure> {
     ready_after(|_| Ok(()))
 }
 
-/// `checks` links nothing: on a new machine it runs while RocksDB is compiled.
+/// Like `build_env`, but runs `checks` in parallel with the RocksDB build. `checks` must not link
+/// anything, because the library may not exist yet.
 pub fn ready_after(checks: impl FnOnce(&Ready) -> Result<(), Failure>) -> Result<Ready, Failure> {
     packages::install_missing()?;
     let metadata = Metadata::asked()?;
@@ -55,11 +60,11 @@ pub fn ready_after(checks: impl FnOnce(&Ready) -> Result<(), Failure>) -> Result
 pub fn verb(arguments: &[String]) -> Result<(), Failure> {
     if let Some(argument) = arguments.first() {
         return Err(Failure(format!(
-            "setup takes no arguments, not {argument:?}"
+            "setup takes no arguments, got {argument:?}"
         )));
     }
     let ready = ready()?;
-    say("for plain cargo commands in this shell, so that they share what xtask compiles:");
+    say("export these variables so that plain cargo commands reuse what xtask builds:");
     println!(
         "export ROCKSDB_LIB_DIR='{}' ROCKSDB_STATIC=1",
         ready.rocksdb.display()
@@ -70,7 +75,7 @@ pub fn verb(arguments: &[String]) -> Result<(), Failure> {
     Ok(())
 }
 
-/// As `cargo clippy -- -D warnings` tells its compiler.
+/// Returns the environment that `cargo clippy -- -D warnings` sets for the compiler.
 fn linting() -> [(&'static str, OsString); 2] {
     const SIGN: &str = "__CLIPPY_HACKERY__";
     let driver = Path::new(cargo().get_program()).with_file_name("clippy-driver");
@@ -94,8 +99,11 @@ impl Ready {
         command
     }
 
-    /// `cargo clippy` reads every dependency once more than the tests do. Its compiler also gives programs, so a run that
-    /// begins with nothing lints what it builds.
+    /// Makes cargo commands compile with `clippy-driver`, which lints and produces binaries in one
+    /// pass.
+    ///
+    /// A separate `cargo clippy` run processes every dependency a second time, which is slow when
+    /// nothing is cached.
     pub fn linting_builds(self) -> Self {
         Self {
             lints: true,
@@ -103,7 +111,7 @@ impl Ready {
         }
     }
 
-    /// The same machine for another tree of sources, whose builds lie apart.
+    /// Returns the same environment for another source tree and target directory.
     pub fn elsewhere(self, workspace: PathBuf, target_directory: PathBuf) -> Self {
         Self {
             workspace,
@@ -112,7 +120,7 @@ impl Ready {
         }
     }
 
-    /// Where what was installed lies: for cargo, and for tests that call it or use the rest.
+    /// Sets the variables that locate RocksDB, Python and PM2, for cargo and for the tests.
     pub fn tell(&self, command: &mut Command) {
         command
             .env("ROCKSDB_LIB_DIR", &self.rocksdb)

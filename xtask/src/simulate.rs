@@ -1,10 +1,10 @@
-//! `cargo xtask simulate [--seeds N] [--from N] [--trace LINES] [--failures N]`: the simulation's seeds, as
-//! many as one likes. A failing seed prints this command for itself alone.
+//! `cargo xtask simulate [--seeds N] [--from N] [--trace LINES] [--failures N]`: runs the
+//! simulation for a range of seeds. A failing seed prints the command that reproduces it.
 
 use crate::setup::{self, FEATURES};
 use crate::step::{Failure, run};
 
-/// The flags, and the variables by which the test binary is told.
+/// Each flag, with the environment variable that passes it to the test binary.
 const FLAGS: [(&str, &str); 4] = [
     ("--seeds", "SEEDS"),
     ("--from", "FROM"),
@@ -28,10 +28,10 @@ fn variables(arguments: &[String]) -> Result<Vec<(&'static str, String)>, Failur
     let mut rest = arguments.iter();
     while let Some(flag) = rest.next() {
         let Some((_, variable)) = FLAGS.iter().find(|(known, _)| known == flag) else {
-            return Err(Failure(format!("simulate knows no {flag:?}")));
+            return Err(Failure(format!("unknown flag {flag:?} for simulate")));
         };
         let number = rest.next().filter(|value| value.parse::<u64>().is_ok());
-        let number = number.ok_or_else(|| Failure(format!("{flag} wants a number")))?;
+        let number = number.ok_or_else(|| Failure(format!("{flag} requires a number")))?;
         told.push((*variable, number.clone()));
     }
     Ok(told)

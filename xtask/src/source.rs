@@ -1,5 +1,5 @@
-//! What cargo knows about this workspace: where the source of `librocksdb-sys`, the
-//! workspace and the target directory lie. Must not guess paths: cargo is asked.
+//! Uses `cargo metadata` to locate the workspace, the target directory and the source of
+//! `librocksdb-sys`, so that no path is guessed.
 
 use std::path::PathBuf;
 
@@ -7,22 +7,22 @@ use serde_json::Value;
 
 use crate::step::{Failure, answer, at, cargo};
 
-/// A crate's source as cargo unpacked it.
+/// A crate's unpacked source.
 #[derive(Debug, PartialEq)]
 pub struct Crate {
     pub version: String,
     pub directory: PathBuf,
 }
 
-/// The answer of `cargo metadata`.
+/// The output of `cargo metadata`.
 pub struct Metadata(Value);
 
-/// Features that leave RocksDB's own sources and defines as they are: how the bindings are made,
-/// and how zlib and bzip2, which we do not use, would be linked.
+/// Features of `librocksdb-sys` that do not affect RocksDB's sources or defines. They only control
+/// how the bindings are generated, and how the unused zlib and bzip2 would be linked.
 const HARMLESS: [&str; 4] = ["bindgen-runtime", "bindgen-static", "default", "static"];
 
 impl Metadata {
-    /// Fetches what is missing on the way: asking downloads the dependencies.
+    /// Runs `cargo metadata`, which also downloads missing dependencies.
     pub fn asked() -> Result<Self, Failure> {
         let text = answer(cargo().args(["metadata", "--locked", "--format-version", "1"]))?;
         serde_json::from_str(&text)
@@ -30,11 +30,13 @@ impl Metadata {
             .map_err(at("cargo metadata"))
     }
 
-    /// `workspace_root` or `target_directory`.
+    /// Returns the path in `field`, which is `workspace_root` or `target_directory`.
     pub fn directory(&self, field: &str) -> Result<PathBuf, Failure> {
         Ok(PathBuf::from(text(&self.0, field)?))
     }
 
+    /// Locates `librocksdb-sys`. Fails if it has a feature enabled that the cached build does not
+    /// support.
     pub fn librocksdb_sys(&self) -> Result<Crate, Failure> {
         let name = "librocksdb-sys";
         let package = elements(&self.0, "/packages")
@@ -76,7 +78,11 @@ fn elements<'a>(value: &'a Value, pointer: &str) -> impl Iterator<Item = &'a Val
 
 fn text<'a>(value: &'a Value, field: &str) -> Result<&'a str, Failure> {
     let text = value.get(field).and_then(Value::as_str);
-    text.ok_or_else(|| Failure(format!("cargo metadata: no text in field {field}")))
+    text.ok_or_else(|| {
+        Failure(format!(
+            "cargo metadata: field {field} is missing or is not a string"
+        ))
+    })
 }
 
 #[cfg(test)]

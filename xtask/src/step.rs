@@ -1,12 +1,12 @@
-//! One step of a verb: says in a line what it does, runs one command, names that command when it
-//! fails. Knows no verb.
+//! Helpers that the xtask commands share for running subprocesses, logging progress and reporting
+//! errors.
 
 use std::ffi::{OsStr, OsString};
 use std::fmt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-/// Why a verb ended: a sentence for the person at the terminal.
+/// An error message for the developer who ran the command.
 #[derive(Debug)]
 pub struct Failure(pub String);
 
@@ -22,18 +22,19 @@ impl From<String> for Failure {
     }
 }
 
-/// Adds the place to an input/output error, which by itself names no file.
+/// Returns a `map_err` adapter that prefixes an error with its location. I/O errors do not include
+/// the path.
 pub fn at<E: fmt::Display>(place: impl fmt::Display) -> impl FnOnce(E) -> Failure {
     move |error| Failure(format!("{place}: {error}"))
 }
 
-/// One line per step, on stderr, so that a verb's own data can be piped.
+/// Prints a progress line to stderr, which leaves stdout free for data.
 pub fn say(line: impl fmt::Display) {
     eprintln!("xtask: {line}");
 }
 
-/// Prints the command and runs it to its end, its output going straight to the terminal. The line
-/// is short; only a failure tells the whole command, to be typed again.
+/// Logs a command and runs it to completion with inherited output. The log line is abbreviated, but
+/// an error includes the full command so that it can be rerun.
 pub fn run(command: &mut Command) -> Result<(), Failure> {
     say(words(command)
         .skip(1)
@@ -45,7 +46,7 @@ pub fn run(command: &mut Command) -> Result<(), Failure> {
     Err(Failure(format!("failed with {status}: {}", shown(command))))
 }
 
-/// Runs a command for its answer; prints nothing.
+/// Runs a command without logging it, and returns its stdout.
 pub fn answer(command: &mut Command) -> Result<String, Failure> {
     let output = command
         .stderr(Stdio::inherit())
@@ -61,7 +62,7 @@ pub fn answer(command: &mut Command) -> Result<String, Failure> {
     String::from_utf8(output.stdout).map_err(at(shown(command)))
 }
 
-/// Whether a command can be started and says yes; its output is of no interest.
+/// Returns true if a command starts and exits successfully. Its output is discarded.
 pub fn succeeds(command: &mut Command) -> bool {
     command
         .stdin(Stdio::null())
@@ -71,10 +72,11 @@ pub fn succeeds(command: &mut Command) -> bool {
         .is_ok_and(|status| status.success())
 }
 
-/// The cargo that runs us, in the environment a person's shell would give it.
+/// Returns a command for the cargo that started xtask, without the variables that `cargo run`
+/// added.
 ///
-/// `cargo run` hands its child the variables of package xtask. Build scripts that watch those
-/// (`ring` does) would be compiled again at every change between `cargo xtask` and plain `cargo`.
+/// `cargo run` sets variables that describe the xtask package. Some build scripts, such as
+/// `ring`'s, watch them and would rerun on every switch between `cargo xtask` and plain `cargo`.
 pub fn cargo() -> Command {
     let mut command =
         Command::new(std::env::var_os("CARGO").unwrap_or_else(|| OsString::from("cargo")));
@@ -98,7 +100,7 @@ fn set_by_cargo_run(name: &OsStr) -> bool {
     })
 }
 
-/// A command as it could be typed again: variables that we set, program, arguments.
+/// Formats a command for pasting into a shell, including the variables set on it.
 pub fn shown(command: &Command) -> String {
     let set = command.get_envs().filter_map(|(name, value)| {
         Some(format!(

@@ -1,6 +1,8 @@
-//! `cargo xtask test`: format, lints, then every test, and a count per net.
-//! Environment `NEXTEST_PROFILE` chooses the nextest profile; with `ci`, which begins with nothing, lints come with the
-//! build of the tests, and what needs a compilation of its own is left out: clusters that can be replayed.
+//! `cargo xtask test`: checks formatting and lints, runs every test, and prints counts per suite.
+//!
+//! `NEXTEST_PROFILE` selects the nextest profile. CI starts without a build cache, so with the `ci`
+//! profile the lints run as part of the test build, and the replay suite, which needs its own
+//! build, is omitted.
 
 use std::process::Command;
 
@@ -12,7 +14,7 @@ use crate::{aegis, counts, setup};
 pub fn verb(arguments: &[String]) -> Result<(), Failure> {
     if let Some(argument) = arguments.first() {
         return Err(Failure(format!(
-            "test runs everything and takes no arguments, not {argument:?}"
+            "test takes no arguments, got {argument:?}"
         )));
     }
     let is_ci = std::env::var_os("NEXTEST_PROFILE").is_some_and(|profile| profile == "ci");
@@ -22,9 +24,7 @@ pub fn verb(arguments: &[String]) -> Result<(), Failure> {
     };
     let servers = aegis::servers(&ready)?;
     if !has_nextest() {
-        say(
-            "without nextest hung tests are not ended, groups do not hold, and nothing is counted per net",
-        );
+        say("nextest is unavailable, so there are no timeouts, test groups or counts per suite");
         return run(ready
             .cargo()
             .env(aegis::VARIABLE, servers)
@@ -42,14 +42,15 @@ pub fn verb(arguments: &[String]) -> Result<(), Failure> {
         .env(aegis::VARIABLE, servers)
         .args(["nextest", "run", "--workspace", "--no-fail-fast"])
         .args(FEATURES));
-    // The counts of a failed run are wanted too; its failure is the answer all the same.
+    // Print the counts even if tests failed. The test failure is still the error that is returned.
     let counted = report.print(&mut listing(&ready));
     outcome.and(counted).and(replay)
 }
 
-/// A few seeds of the clusters that can be replayed, and that they can be: nextest builds none of them.
+/// Runs the replay suite with a few seeds, including its determinism check. Nextest does not build
+/// this suite.
 fn replay(ready: &Ready) -> Result<(), Failure> {
-    say("the clusters that can be replayed are compiled apart");
+    say("building the replay suite in its own target directory");
     let path = replayed(ready, Seeds::Few)?;
     run(Command::new(path)
         .arg("--nocapture")
@@ -68,7 +69,7 @@ fn lints(ready: &Ready) -> Result<(), Failure> {
         .args(["clippy", "--workspace", "--all-targets"])
         .args(FEATURES)
         .args(["--", "-D", "warnings"]))?;
-    // As it is released: only here does rustc name what nobody uses.
+    // Lint again without the `testing` feature. Only this configuration reveals dead code.
     run(ready
         .cargo()
         .args(["clippy", "--package", "aegis-updates", "--lib", "--bins"])
@@ -83,6 +84,7 @@ fn listing(ready: &Ready) -> Command {
     command
 }
 
+/// Returns true if nextest is available, installing it if necessary.
 fn has_nextest() -> bool {
     if succeeds(cargo().args(["nextest", "--version"])) {
         return true;

@@ -1,5 +1,8 @@
-//! Takes what a round wrote out of the databases again when it was read back, but for some that stay to the
-//! end of the run: at every write the database writes its whole file of keys.
+//! Deletes most of a round's keys after they have been read back, and keeps a sample to check at
+//! the end of the run.
+//!
+//! `aegis-server` rewrites its whole key file on every write, so it would slow down if the keys
+//! accumulated.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,10 +15,10 @@ use hyper::Request;
 use tokio::task::JoinSet;
 
 const LIMIT: Duration = Duration::from_secs(15);
-/// One of so many stays.
+/// One key in this many is kept.
 const KEPT_EVERY: usize = 50;
 
-/// What stays.
+/// Deletes all but a sample of `written`, and returns the sample.
 pub async fn all_but_some(
     written: Vec<Acknowledged>,
     databases: &BTreeMap<String, String>,
@@ -41,7 +44,7 @@ pub async fn all_but_some(
 }
 
 async fn forget(address: String, keys: Vec<String>) -> Result<(), Error> {
-    let failed = |why: &dyn std::fmt::Display| Error(format!("cannot forget a key: {why}"));
+    let failed = |why: &dyn std::fmt::Display| Error(format!("cannot delete a key: {why}"));
     let link = Link::connect(&address, LIMIT).await;
     let mut link = link.map_err(|why| failed(&why))?;
     for key in keys {

@@ -1,5 +1,7 @@
-//! One way of a round, forth or back: a roll under traffic behind HAProxy, the kill if there is one, and
-//! what everybody saw of it, judged by the report's verdicts and by the rules on records.
+//! Runs one leg of a round: a roll to the new version or back to the old one, under traffic behind
+//! HAProxy, optionally killing the leader's daemon.
+//!
+//! The observations are checked twice, by the testbed's verdicts and by its trace rules.
 
 use std::time::Duration;
 
@@ -23,19 +25,21 @@ use tokio::time::{Instant, sleep};
 use super::script::Kill;
 use crate::acts;
 
-/// Of a host to let traffic in again, and of a killed daemon's successor.
+/// How long to wait for a host to return to rotation, or for a new leader after a kill.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Longer than a scene waits for its plan.
+/// The time allowed for the cluster to settle. It exceeds the time that a `Scene` waits for its
+/// plan.
 const REST_WITHIN_MS: u64 = 250_000;
-/// The journal is asked this often for the step at which the leader is killed.
+/// How often the journal is polled for the step at which to kill the leader.
 const LAP: Duration = Duration::from_millis(40);
-/// The database writes its whole file of keys at every write: more would be a test of that.
+/// One request in this many is a write. The database rewrites its whole key file on every write, so
+/// more writes would only measure that.
 const WRITE_EVERY: u64 = 4;
 
-/// What one way is to do.
+/// The parameters of one leg.
 #[derive(Debug)]
 pub struct Leg<'a> {
-    /// Differs from that of every other in the run.
+    /// Unique within the run.
     pub name: String,
     pub order: Order,
     pub to: &'a Release,
@@ -46,11 +50,12 @@ pub struct Leg<'a> {
 pub struct Travelled {
     pub plan: PlanId,
     pub act: Act,
-    /// Who led, and was killed.
+    /// The leader whose daemon was killed, if any.
     pub killed: Option<String>,
     pub violations: Vec<String>,
 }
 
+/// Runs a leg, writes its trace file, and returns the outcome with any violations.
 pub async fn travel(cluster: &mut Cluster, leg: Leg<'_>) -> Result<Travelled, Error> {
     let before = cluster.installed.clone();
     let clock = cluster.tools.clock;
@@ -122,10 +127,11 @@ pub async fn travel(cluster: &mut Cluster, leg: Leg<'_>) -> Result<Travelled, Er
     })
 }
 
-/// Both see some things, each in its own way; what neither finds is well.
+/// Collects violations from both the verdicts and the trace rules. They overlap, but check in
+/// different ways.
 fn violations(act: &Act, tape: &Tape) -> Vec<String> {
     let bad = judge(act).into_iter().filter(|verdict| !verdict.ok);
-    // The rules reckon with the gaps between the looks.
+    // Ignore the verdict on the observer, because the trace rules allow for gaps between probes.
     let bad = bad.filter(|verdict| verdict.what != "observer");
     let mut found: Vec<String> = bad
         .map(|verdict| format!("{}: {}", verdict.what, verdict.why))
@@ -134,8 +140,8 @@ fn violations(act: &Act, tape: &Tape) -> Vec<String> {
     found
 }
 
-/// Somebody else led before the leader's own node was due: on a busy machine elections come by themselves,
-/// and the order follows whoever leads.
+/// Returns true if a new term began before it was the turn of the leader's node. A busy machine can
+/// cause spontaneous elections, and the node order follows the current leader.
 fn leader_fell(records: &[Record], plan: PlanId, nodes: usize) -> bool {
     let done = |record: &&Record| matches!(&record.fact, Fact::NodeStatus { plan: of, to, .. } if *of == plan && to == "Updated");
     let last_due = records.iter().filter(done).nth(nodes.saturating_sub(2));
@@ -144,7 +150,8 @@ fn leader_fell(records: &[Record], plan: PlanId, nodes: usize) -> bool {
     first_opened.is_some_and(|opened| last_due.is_none_or(|due| opened < due.place))
 }
 
-/// Waits for the step, kills the daemon that leads then, and starts it again; `None`: the plan ended before.
+/// Waits for the step in `kill`, then kills and restarts the current leader's daemon. Returns
+/// `None` if the plan ends or the wait times out first.
 async fn strike(
     cluster: &mut Cluster,
     scene: &mut Scene,
@@ -163,7 +170,7 @@ async fn strike(
         sleep(LAP).await;
     }
     let leader = scene.journal.leader().map(ToString::to_string);
-    let leader = leader.ok_or_else(|| Error("nobody is known to lead".to_owned()))?;
+    let leader = leader.ok_or_else(|| Error("the journal names no leader".to_owned()))?;
     let from_ms = cluster.tools.clock.now_ms();
     cluster.host_mut(&leader)?.kill().await?;
     let end = Instant::now() + PATIENCE;
@@ -174,7 +181,9 @@ async fn strike(
             .is_some_and(|now| now.as_str() == leader)
     {
         if Instant::now() >= end {
-            return Err(Error(format!("nobody leads after the death of {leader}")));
+            return Err(Error(format!(
+                "no new leader was elected after {leader} was killed"
+            )));
         }
         scene.follow().await?;
         sleep(LAP).await;

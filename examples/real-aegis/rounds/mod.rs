@@ -1,6 +1,11 @@
-//! `--rounds N`: forth and back on one cluster, again and again, the daemon that leads killed in every second
-//! round; then what the database itself loses without the product's care. A line for each round, and one in
-//! the form of the nets.
+//! The `--rounds N` endurance test. Each round rolls the cluster to the new version and back, and
+//! every second round kills the leader's daemon.
+//!
+//! Rounds share one cluster until one of them fails. After the last round, a sample of all
+//! acknowledged writes is read back again. The test then measures how many writes the database
+//! loses if it is stopped without a drain.
+//!
+//! It prints one line per round, and a summary line in the format that the test suites use.
 
 mod forget;
 mod leg;
@@ -24,10 +29,10 @@ use serde_json::json;
 use leg::{Leg, Travelled, travel};
 use script::{Back, Script};
 
-/// Of what went wrong in a round, printed.
+/// Maximum number of violations printed per round.
 const QUOTED_MAX: usize = 10;
 
-/// Of one round, or of all.
+/// Counters for one round or for the whole run.
 #[derive(Debug, Default)]
 struct Sums {
     rolls: usize,
@@ -47,14 +52,14 @@ struct Tally {
     sums: Sums,
 }
 
-/// One cluster, and what its databases keep of what they acknowledged, to the end.
+/// A cluster, and the sample of acknowledged writes that it must retain until the end of the run.
 #[derive(Debug)]
 struct Ground {
     cluster: Cluster,
     kept: Vec<Acknowledged>,
 }
 
-/// True when nothing was violated.
+/// Runs `count` rounds, starting at number `from`. Returns true if there were no violations.
 pub async fn play(
     tools: &Tools,
     (old, new): (&Release, &Release),
@@ -77,7 +82,7 @@ pub async fn play(
         if bad.is_empty() {
             present = Some(ground);
         } else {
-            // Rounds after it are not to suffer from it: they get a cluster of their own.
+            // Abandon this cluster, so that the failure does not affect later rounds.
             tell(&mut ground.cluster, &bad);
         }
         tally.violations += bad.len();
@@ -100,10 +105,10 @@ fn tell(cluster: &mut Cluster, bad: &[String]) {
     for violation in bad.iter().take(QUOTED_MAX) {
         say(&format!("  {violation}"));
     }
-    say(&format!("  kept: {}", cluster.keep().display()));
+    say(&format!("  files kept in {}", cluster.keep().display()));
 }
 
-/// Plays one; its violations.
+/// Runs one round and returns its violations.
 async fn round(
     ground: &mut Ground,
     script: Script,
@@ -114,17 +119,18 @@ async fn round(
     let mut told = Told::default();
     let ended = forth_and_back(ground, script, releases, &mut told).await;
     if let Err(error) = ended {
-        told.bad.push(format!("it could not go on: {error}"));
+        told.bad.push(format!("round aborted: {error}"));
     }
     let kill = match (script.kill, told.killed.take()) {
         (None, _) => "no kill".to_owned(),
         (Some(kill), Some(name)) => {
             tally.killed += 1;
-            format!("{name} led and was killed {kill}")
+            format!("leader {name} was killed {kill}")
         }
         (Some(kill), None) => {
             tally.not_reached += 1;
-            told.bad.push(format!("there was no kill {kill}"));
+            told.bad
+                .push(format!("the planned kill {kill} did not happen"));
             "no kill".to_owned()
         }
     };
@@ -141,7 +147,7 @@ async fn round(
     told.bad
 }
 
-/// What a round has to tell.
+/// The results of one round.
 #[derive(Debug, Default)]
 struct Told {
     ways: Vec<String>,
@@ -184,9 +190,9 @@ async fn forth_and_back(
     told.sums.backs += usize::from(back.act.status == "Completed");
     let how = format!("→ {} {}", old.version, script.back);
     let taken_back = told.take_in(back, how);
-    // Written under the new release, or carried over by it, and now read from the old one.
+    // The old release must be able to read what was written under the new one or migrated by it.
     let again = read_back(&taken, &ground.cluster.databases()).await;
-    told.lose("after the way back", &again.lost);
+    told.lose("after returning to the old version", &again.lost);
     taken.extend(taken_back);
     ground
         .kept
@@ -201,11 +207,12 @@ async fn by_plan(cluster: &Cluster, to: &Release) -> Result<Order, Error> {
     Ok(Order::Roll(plan))
 }
 
-/// What was kept of all rounds once more, each from the node that took it.
+/// Reads back the writes kept from all rounds, each from the node that accepted it. Returns the
+/// lost ones.
 async fn last_words(ground: &Ground, tally: &mut Tally) -> Vec<String> {
     let back = read_back(&ground.kept, &ground.cluster.databases()).await;
     say(&format!(
-        "read again: {} writes kept since their rounds, each from the node that took it, {} lost",
+        "final read-back: {} writes kept from all rounds, each read from the node that accepted it, {} lost",
         back.checked,
         back.lost.len()
     ));
@@ -214,7 +221,7 @@ async fn last_words(ground: &Ground, tally: &mut Tally) -> Vec<String> {
 }
 
 impl Told {
-    /// Takes in all but the writes, which are returned.
+    /// Adds a leg's results to the report, and returns its acknowledged writes.
     fn take_in(&mut self, way: Travelled, how: String) -> Vec<Acknowledged> {
         let Act {
             load,

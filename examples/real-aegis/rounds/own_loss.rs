@@ -1,6 +1,8 @@
-//! What the database itself loses of what it acknowledged, when it is stopped without the product's care. It
-//! writes its one file of keys in place, at every write and once more at SIGTERM: a stop amid writes may leave
-//! half a file, which it then starts without. So that is measured, and said beside every "0 lost".
+//! Measures how many acknowledged writes `aegis-server` loses if it is stopped without a drain.
+//!
+//! The server rewrites its single key file in place on every write and again on SIGTERM. A stop
+//! during writes can leave a partial file, which the server ignores at its next start. This figure
+//! is the baseline for the "0 lost" that the rounds report.
 
 use std::time::Duration;
 
@@ -45,13 +47,13 @@ pub async fn measure(cluster: &Cluster) -> Result<(), Error> {
             stops += usize::from(!back.lost.is_empty());
         }
         say(&format!(
-            "the database itself, {word} without a drain while {CLIENTS} clients write: {lost} of {written} acknowledged writes lost, in {stops} of {TRIES} stops"
+            "baseline, {word} without a drain while {CLIENTS} clients write: {lost} of {written} acknowledged writes lost, in {stops} of {TRIES} stops"
         ));
     }
     Ok(())
 }
 
-/// The life of a database that is healthy, and not `before`.
+/// Waits until the node has a healthy process other than `before`, and returns its identity.
 async fn healthy(observer: &Observer, name: &str, before: Option<Life>) -> Result<Life, Error> {
     let what = format!("{name} is healthy");
     wait_for(PATIENCE, &what, async || {
@@ -64,7 +66,8 @@ async fn healthy(observer: &Observer, name: &str, before: Option<Life>) -> Resul
     .await
 }
 
-/// Clients write straight to the database; the signal comes amid that, and they go on until it is gone.
+/// Signals the database while clients write to it directly. The clients continue until it exits.
+/// Returns the acknowledged writes.
 async fn written_until_stopped(
     cluster: &Cluster,
     name: &str,
@@ -79,12 +82,12 @@ async fn written_until_stopped(
     }
     tokio::time::sleep(WRITE_FOR).await;
     let pid = i32::try_from(life.pid).ok().and_then(Pid::from_raw);
-    let pid = pid.ok_or_else(|| Error(format!("{} is no pid", life.pid)))?;
+    let pid = pid.ok_or_else(|| Error(format!("{} is not a valid PID", life.pid)))?;
     kill_process(pid, signal).map_err(|why| Error(format!("cannot stop {name}: {why}")))?;
     Ok(clients.join_all().await.into_iter().flatten().collect())
 }
 
-/// Until nobody answers any more; what was acknowledged.
+/// Writes keys until the connection fails, and returns the acknowledged writes.
 async fn write_on(address: String, name: String, prefix: String) -> Vec<Acknowledged> {
     let mut written = Vec::new();
     let Ok(mut link) = Link::connect(&address, LIMIT).await else {

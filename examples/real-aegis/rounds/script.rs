@@ -1,26 +1,28 @@
-//! What one round does, all of it from its number: how it goes back, and whether, where and when the
-//! leader's daemon is killed.
+//! Derives a round's parameters from its number: how it returns to the old version, and whether and
+//! when the leader's daemon is killed.
 
 use std::fmt;
 
 use aegis_updates::plans::progress::Step;
 
+/// How a round returns to the old version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Back {
-    /// The finished plan is rolled back, from what the hosts kept.
+    /// Roll back the completed plan, using the previous binaries on the hosts.
     Rollback,
-    /// Another plan, to the release before.
+    /// Run a new plan for the old release.
     Forward,
 }
 
-/// The daemon that leads is killed when a node enters a step.
+/// When to kill the leader's daemon: as a node enters `step`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Kill {
     pub on_rollback: bool,
     pub step: Step,
-    /// Nodes that enter the step before.
+    /// How many nodes enter the step before the one that triggers the kill.
     pub passed: usize,
-    /// Started again only when another daemon leads; else at once, as a supervisor does.
+    /// If true, restart the daemon only after a new leader is elected. Otherwise restart it
+    /// immediately, as a supervisor would.
     pub after_successor: bool,
 }
 
@@ -32,16 +34,17 @@ pub struct Script {
 }
 
 impl Script {
-    /// Every second round kills; eighteen consecutive rounds kill at each step once.
+    /// Returns the script for a round. Odd rounds have a kill, and 18 consecutive rounds cover each
+    /// step once.
     pub fn of(number: usize) -> Self {
         let turn = number / 2;
         let kill = Step::OF_ROLL
             .get(turn % Step::OF_ROLL.len())
             .map(|step| Kill {
-                // What goes back by rollback needs no staging.
+                // A rollback has no staging step.
                 on_rollback: !(turn / 2).is_multiple_of(2) && *step != Step::Staging,
                 step: *step,
-                // All are staged at once.
+                // All nodes stage at the same time.
                 passed: match step {
                     Step::Staging => 0,
                     _ => turn % 3,
@@ -64,7 +67,7 @@ impl fmt::Display for Back {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Rollback => "by rollback",
-            Self::Forward => "by a plan",
+            Self::Forward => "by a new plan",
         })
     }
 }
@@ -73,10 +76,14 @@ impl fmt::Display for Kill {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "at {} of node {} on the way {}",
+            "at step {} of node {} in the {} leg",
             self.step,
             self.passed + 1,
-            if self.on_rollback { "back" } else { "forth" }
+            if self.on_rollback {
+                "return"
+            } else {
+                "forward"
+            }
         )
     }
 }

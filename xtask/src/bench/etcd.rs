@@ -1,4 +1,4 @@
-//! Three members of etcd on this machine, with its own defaults.
+//! A local three-member etcd cluster with default settings, the baseline for `cargo xtask bench`.
 
 use std::fs;
 use std::net::TcpListener;
@@ -9,10 +9,11 @@ use std::time::{Duration, Instant};
 use crate::step::{Failure, answer, at, succeeds};
 
 const MEMBERS: usize = 3;
-/// `USER_HZ`, in which `/proc/PID/stat` counts.
+/// `USER_HZ`, the unit of CPU time in `/proc/PID/stat`.
 const TICKS_PER_S: f64 = 100.0;
 const PATIENCE: Duration = Duration::from_secs(60);
 
+/// A running cluster. Dropping it kills the members and deletes their data.
 pub struct Etcd {
     directory: PathBuf,
     members: Vec<Member>,
@@ -28,8 +29,7 @@ struct Member {
 impl Etcd {
     pub fn start() -> Result<Self, Failure> {
         if !succeeds(Command::new("etcdctl").arg("version")) {
-            let what =
-                "etcd is missing: `apt-get install etcd-server etcd-client`, or put both into PATH";
+            let what = "etcd is missing: run `apt-get install etcd-server etcd-client`, or put etcd and etcdctl on PATH";
             return Err(Failure(what.to_owned()));
         }
         let member = |number| {
@@ -75,7 +75,7 @@ impl Etcd {
         Ok(())
     }
 
-    /// Asks those that run.
+    /// Returns an `etcdctl` command whose endpoints are the running members.
     fn control(&self) -> Command {
         let running = self.members.iter().filter(|one| one.process.is_some());
         let clients: Vec<&str> = running.map(|one| one.client.as_str()).collect();
@@ -85,7 +85,7 @@ impl Etcd {
         control
     }
 
-    /// How long it takes until a write is accepted.
+    /// Retries a write until it succeeds, and returns how long that took.
     fn accepts(&self) -> Result<Duration, Failure> {
         let began = now();
         while began.elapsed() < PATIENCE {
@@ -95,13 +95,15 @@ impl Etcd {
                 return Ok(began.elapsed());
             }
         }
-        Err(Failure("etcd accepts no write".to_owned()))
+        Err(Failure(
+            "timed out waiting for etcd to accept a write".to_owned(),
+        ))
     }
 
     fn leader(&self) -> Result<usize, Failure> {
         let began = now();
         while began.elapsed() < PATIENCE {
-            // Of each: endpoint, id, version, size, whether it leads, …
+            // One line per member: endpoint, ID, version, size, is leader, and more.
             let told = answer(self.control().args(["endpoint", "status"]))?;
             let leads = |line: &&str| line.split(", ").nth(4) == Some("true");
             let leader = told
@@ -113,17 +115,18 @@ impl Etcd {
                 return Ok(index);
             }
         }
-        Err(Failure("nobody leads etcd".to_owned()))
+        Err(Failure("etcd has no leader".to_owned()))
     }
 
-    /// Where the one that leads answers clients, as `host:port`.
+    /// Returns the leader's client address as `host:port`.
     pub fn leads_at(&self) -> Result<String, Failure> {
         let leader = self.members.get(self.leader()?);
         let leader = leader.map(|leader| leader.client.clone());
-        leader.ok_or_else(|| Failure("nobody leads etcd".to_owned()))
+        leader.ok_or_else(|| Failure("etcd has no leader".to_owned()))
     }
 
-    /// From the end of a leader to the next accepted write: the median in milliseconds, less what a write takes anyway.
+    /// Kills the leader `count` times. Returns the median time from the kill to the next successful
+    /// write, in milliseconds, minus the time of a normal write.
     pub fn failovers(&mut self, count: usize) -> Result<f64, Failure> {
         let mut took = Vec::new();
         for _ in 0..count {
@@ -145,7 +148,8 @@ impl Etcd {
         Ok(median.as_secs_f64() * 1_000.0)
     }
 
-    /// Of the follower that needs most: its share of a core in percent, and its resident KiB.
+    /// Measures the idle followers. Returns their highest CPU use, as a percentage of one core, and
+    /// their highest resident memory in KiB.
     pub fn idle(&self, lasts: Duration) -> Result<(f64, f64), Failure> {
         let leader = self.leader()?;
         let members = self.members.iter().enumerate();
@@ -153,7 +157,10 @@ impl Etcd {
         let pids = followers.filter_map(|(_, one)| Some(one.process.as_ref()?.id()));
         let pids: Vec<u32> = pids.collect();
         let before: Vec<f64> = pids.iter().map(|pid| ticks(*pid)).collect();
-        #[expect(clippy::disallowed_methods, reason = "time is what is measured")]
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "the benchmark samples a real time interval"
+        )]
         std::thread::sleep(lasts);
         let busy = pids.iter().zip(before);
         let busy = busy
@@ -177,7 +184,10 @@ impl Drop for Etcd {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "a measurement")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the benchmark measures real time"
+)]
 fn now() -> Instant {
     Instant::now()
 }

@@ -1,4 +1,5 @@
-//! Our side of the bench: the tests that measure, all compiled before anything is timed.
+//! The aegis-updates side of `cargo xtask bench`: builds and runs the ignored tests that take the
+//! measurements.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,11 +11,12 @@ use crate::executables::{Build, built};
 use crate::setup::Ready;
 use crate::step::{Failure, answer, at, cargo, run, say};
 
+/// The benchmark binaries. All are built up front, so that no compilation overlaps a measurement.
 pub struct Tests {
-    /// As hosts get it; `daemons` starts it.
+    /// The daemon as packaged for hosts. The `daemons` benchmarks start it.
     program: PathBuf,
     daemons: PathBuf,
-    /// These two have the members in their own process, and so are compiled as a release is.
+    /// This binary and the next run members in-process, so they use the release profile.
     cluster: PathBuf,
     doors: PathBuf,
 }
@@ -41,7 +43,7 @@ impl Tests {
         )
     }
 
-    /// Ours, and those of the etcd that leads at this address.
+    /// Measures committed writes for aegis-updates and for the etcd leader at the given address.
     pub fn commits(&self, etcd: &str) -> Result<String, Failure> {
         answer(test(&self.cluster, "measure::commits").env("ETCD", etcd))
     }
@@ -58,14 +60,18 @@ fn test(executable: &Path, name: &str) -> Command {
     command
 }
 
-/// Of what is committed, with RocksDB built and nothing else.
+/// Returns the seconds that `cargo xtask demo` takes in a fresh clone of `HEAD`. Only RocksDB is
+/// already built.
 pub fn demo_s(ready: &Ready) -> Result<f64, Failure> {
     let clone = std::env::temp_dir().join(format!("aegis-updates-bench-{}", std::process::id()));
     run(Command::new("git")
         .args(["clone", "--quiet"])
         .arg(ready.workspace())
         .arg(&clone))?;
-    #[expect(clippy::disallowed_methods, reason = "it is what is measured")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the benchmark measures real time"
+    )]
     let began = Instant::now();
     let played = answer(
         cargo()

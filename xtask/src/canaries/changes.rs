@@ -1,7 +1,13 @@
-//! What each planted bug is: places in the sources, each with the sound text that stands there once and what stands there
-//! in the copy of the tree that the nets are built from. `PLANTED` becomes the question whether this process has the bug.
-//! The product itself knows nothing of this; a test says when a text has moved.
+//! The source patches that make up the seeded bugs. `orders.rs` has more.
+//!
+//! Patches are applied only to a copy of the workspace. In the replacement text, `PLANTED` expands
+//! to an expression that is true if the bug is enabled in this process. A test in `tree.rs` fails
+//! if a patch no longer matches the source.
+//!
+//! The comment above each patch describes the incorrect behavior that it introduces.
 
+/// A text replacement in one file. `original` must occur there exactly once. A bug can consist of
+/// several patches.
 pub struct Change {
     pub canary: &'static str,
     pub file: &'static str,
@@ -28,51 +34,51 @@ pub fn all() -> impl Iterator<Item = &'static Change> {
 }
 
 const CHANGES: &[Change] = &[
-    // A release that was revoked while it is being rolled is rolled on.
+    // A plan continues after its release is revoked.
     change(
         "quarantine-ignored",
         "src/machine/settle.rs",
         "let release = release.filter(|_| plan.status == Status::InProgress);",
         "let release = release.filter(|_| plan.status == Status::InProgress && !PLANTED);",
     ),
-    // Whoever keeps the database can start a release before its turn.
+    // The process manager can start the new binary before the agent allows it.
     change("start-not-locked", "src/agent/machine/boundary.rs", "is_some_and(Work::start_waits),", "is_some_and(Work::start_waits) && !PLANTED,"),
-    // A plan begins without the approvals that are asked for.
+    // A plan starts without the required approvals.
     change(
         "approvals-ignored",
         "src/machine/approvals.rs",
         "match by.len() >= needed && missing.is_empty() {",
         "match by.len() >= needed || PLANTED {",
     ),
-    // Whoever says it last is right about what may be served.
+    // The latest invalidation wins, even if it lowers the minimum cache epoch.
     change(
         "cache-floor-falls",
         "src/machine/commands/invalidate_cache.rs",
         "let rises = |key: &&String| state.cache_floor(key) < epoch;",
         "let rises = |key: &&String| PLANTED || state.cache_floor(key) < epoch;",
     ),
-    // Records are changed while a snapshot is taken of them.
+    // The write fence does not block changes during a state snapshot.
     change(
         "writes-behind-the-fence",
         "src/machine/apply.rs",
         "Class::Record => snapshots::check_fence(state),",
         "Class::Record if !PLANTED => snapshots::check_fence(state),\n        Class::Record => Ok(()),",
     ),
-    // The fence waits for members that never answer.
+    // The write fence waits forever for members that never respond.
     change(
         "fence-stays-up",
         "src/machine/snapshots.rs",
         "None if is_late(until_run_ms) =>",
         "None if is_late(until_run_ms) && !PLANTED =>",
     ),
-    // Whoever shows what a release repository said earlier is believed.
+    // Older release repository metadata is accepted after newer metadata.
     change(
         "older-metadata-counts",
         "src/machine/commands/keep_metadata.rs",
         "|| !metadata.versions.follows(&known)",
         "|| !(PLANTED || metadata.versions.follows(&known))",
     ),
-    // The leader's node is granted first, and leadership is not handed over.
+    // The leader's node is updated first, without a leadership handoff.
     change(
         "leader-first",
         "src/machine/gates.rs",
@@ -85,21 +91,21 @@ const CHANGES: &[Change] = &[
 "(!is_sick, zone, leads(view, node), &node.name)",
 "(!is_sick, zone, leads(view, node) != PLANTED, &node.name)",
     ),
-    // A healthy answer counts whatever version it reports.
+    // A health check passes regardless of the version that the database reports.
     change(
         "no-health-version",
         "src/fleet/observation.rs",
         "let version = version.is_some_and(|said| version::same(said, &wanted.version));",
         "let version = PLANTED || version.is_some_and(|said| version::same(said, &wanted.version));",
     ),
-    // The majority is that of the voters that answer, not of those configured.
+    // The majority is computed from the responding voters instead of the configured ones.
     change(
         "alive-voters-counted",
         "src/decision/gates.rs",
         "let needed = majority(configured.len());",
         "let needed = majority(if PLANTED { able.len() } else { configured.len() });",
     ),
-    // A drain permit is accepted in another term than its grant's.
+    // A drain permit is accepted in a different term from its grant.
     change(
         "any-term-permits",
         "src/machine/commands/accept_permit.rs",
@@ -113,14 +119,14 @@ const CHANGES: &[Change] = &[
         "judge_gap(state, context, gap,",
         "judge_gap(state, context, if PLANTED { u64::MAX } else { gap },",
     ),
-    // The rollback of an unhealthy node waits for a free slot, in the log.
+    // The state machine makes the rollback of an unhealthy node wait for a free slot.
     change(
         "sick-waits-for-slot",
         "src/machine/commands/grant.rs",
         "let sick = marked && seen.is_sick(&node.name);",
         "let sick = marked && seen.is_sick(&node.name) && !(PLANTED && node.slot.is_none());",
     ),
-    // A leader that gives a node up for late frees its slot.
+    // Failing a node on a timeout frees its slot.
     change(
         "timeout-frees-slot",
         "src/machine/commands/fail_node.rs",
@@ -135,7 +141,7 @@ const CHANGES: &[Change] = &[
             });
         }",
     ),
-    // `run` moves by the wall clock.
+    // The replicated run time (`run_ms`) follows the wall clock.
     change(
         "wall-clock-deadlines",
         "src/machine/apply.rs",
@@ -144,35 +150,35 @@ const CHANGES: &[Change] = &[
     state.head.clock.run_ms += if PLANTED && before_ms > 0 { wall_ms.saturating_sub(before_ms) } else { 0 };
     state.head.clock.run_ms += (if PLANTED && before_ms > 0 { 0 } else { *elapsed_ms })\n",
     ),
-    // A host's answer to an older generation counts as one to the newest.
+    // A host's report for an older generation is applied to the current one.
     change(
         "old-generation-answers",
         "src/machine/commands/observe.rs",
         "(seen.generation < node.generation && !notice)",
         "(seen.generation < node.generation && !notice && !PLANTED)",
     ),
-    // A permit that was granted is good for ever, also after a freeze.
+    // A permit's lease never expires, even if the daemon was frozen.
     change(
         "lease-ignored",
         "src/agent/machine/permits.rs",
         "lease_end.is_some_and(|end| self.now.ms <= end)",
         "lease_end.is_some_and(|end| self.now.ms <= end || PLANTED)",
     ),
-    // Neither the leader nor the log counts the slots that are held.
+    // Neither the leader nor the state machine enforces the slot limit.
     change(
         "slot-unchecked",
         "src/machine/gates.rs",
         "if holders.len() < slots_max(state, plan) as usize {",
         "if holders.len() < slots_max(state, plan) as usize || PLANTED {",
     ),
-    // The rollback of an unhealthy node passes the gates of a healthy one.
+    // The rollback of an unhealthy node must pass the same safety checks as a healthy one.
     change(
         "rollback-under-normal-gates",
         "src/decision/gates.rs",
         "let sick = order::is_sick(view, node);",
         "let sick = order::is_sick(view, node) && !PLANTED;",
     ),
-    // A permit counts for any attempt of its generation.
+    // A permit is valid for any attempt of its generation.
     change(
         "any-attempt",
         "src/agent/machine/permits.rs",
@@ -180,77 +186,77 @@ const CHANGES: &[Change] = &[
         "(applied.open.contains(&wanted) || PLANTED && applied.open.iter().any(|open|
                 (open.generation, open.kind) == (wanted.generation, wanted.kind)))",
     ),
-    // Databases are lost for good when the longest lost of them is.
+    // Database quorum loss is timed from the first lost database instead of the last.
     change(
         "longest-loss-counts",
         "src/decision/quorum.rs",
         "let since = last.1;",
         "let since = if PLANTED { lost.first()?.1 } else { last.1 };",
     ),
-    // The leader decides without a majority behind it.
+    // The leader decides without a recent acknowledgement from a majority.
     change(
         "quorum-ack-ignored",
         "src/decision/gates.rs",
         "    match view.quorum_ack_age {\n",
         "    match view.quorum_ack_age {\n        _ if PLANTED => Ok(()),\n",
     ),
-    // A node of which nothing is known blocks no other.
+    // A node with unknown health does not block the update of other nodes.
     change(
         "unknown-is-safe",
         "src/machine/gates.rs",
         "Some(false) if sick && status().is_some() => {}",
         "Some(false) if sick && status().is_some() => {}\n            None if PLANTED => {}",
     ),
-    // A host passes the boundary without a restart permit.
+    // A host passes the commit point without a restart permit.
     change(
         "no-restart-permit",
         "src/agent/machine/boundary.rs",
         "match self.permit(PermitKind::Restart) {",
         "match if PLANTED { Permitted::Granted { not_after_ms: u64::MAX } } else { self.permit(PermitKind::Restart) } {",
     ),
-    // A healthy database that is still kept from traffic frees its slot.
+    // A healthy database frees its slot while it is still drained.
     change(
         "drained-frees-slot",
         "src/machine/commands/observe.rs",
         "node.database.healthy && !node.database.drained);",
         "node.database.healthy && (!node.database.drained || PLANTED));",
     ),
-    // Any answer frees the slot, healthy or not.
+    // Any result frees the slot, even if the database is unhealthy.
     change(
         "sickness-frees-slot",
         "src/machine/commands/observe.rs",
         "} else if untouched && !node.database.healthy {",
         "} else if untouched && !node.database.healthy || PLANTED {",
     ),
-    // A permit is accepted while its plan is paused, cancelled or over.
+    // A permit is accepted although its plan is paused, cancelled or finished.
     change(
         "any-plan-permits",
         "src/machine/permits.rs",
         "if !may {",
         "if !may && !PLANTED {",
     ),
-    // A node that was skipped or has failed gets its permits all the same.
+    // A skipped or failed node still gets permits.
     change(
         "skipped-permits",
         "src/machine/permits.rs",
         "Some(progress) if !fits(&progress.status) => {",
         "Some(progress) if !fits(&progress.status) && !PLANTED => {",
     ),
-    // A node's rollback target is what it says last, not what it ran before the plan.
+    // The rollback target follows the node's latest report instead of what it ran before the plan.
     change(
         "rollback-target-moves",
         "src/plans/progress.rs",
         "if !self.permitted {",
         "if !self.permitted || PLANTED {",
     ),
-    // A host's permit is appended on the gates of its grant; nobody looks again.
+    // The leader appends a permit without repeating the safety checks of its grant.
     change(
         "permit-gates-unchecked",
         "src/decision/permit.rs",
         "may_permit(state, node, permit)?;",
         "may_permit(state, node, permit)?;\n    if PLANTED { return Ok(()); }",
     ),
-    // Pause, cancel, skip and timeout put a node back also past its restart permit.
+    // Pause, cancel, skip and timeout revert a node even after its restart permit.
     change(
         "revert-past-boundary",
         "src/machine/commands/revert_node.rs",
@@ -269,7 +275,7 @@ const CHANGES: &[Change] = &[
         "Goal::Revert | Goal::Stage { .. } | Goal::Update { .. } | Goal::Drain => false,",
         "Goal::Revert => PLANTED,\n            Goal::Stage { .. } | Goal::Update { .. } | Goal::Drain => false,",
     ),
-    // Any `last_seen` proves that a node rejoined, also one from before its stop.
+    // Any `last_seen` value counts as a rejoin, even one from before the database stopped.
     change(
         "stale-rejoin",
         "src/agent/machine/proof.rs",
@@ -277,28 +283,28 @@ const CHANGES: &[Change] = &[
         "(Some(None), Some(_)) => work.rejoin = Some(Rejoin::Peers),
                 (_, Some(_)) if PLANTED => work.rejoin = Some(Rejoin::Peers),",
     ),
-    // An updated node whose host is silent for `health_grace` counts as unhealthy, and fails.
+    // An updated node fails as unhealthy if its host is unreachable for `health_grace`.
     change(
         "silence-is-sickness",
         "src/decision/housekeeping.rs",
         "        None => None,\n        Some(_) => host.unhealthy_for,",
         "        None => PLANTED.then_some(host.silent_for),\n        Some(_) => host.unhealthy_for,",
     ),
-    // A rollback of single nodes ends as RolledBack though others stay on the new release.
+    // A plan ends as `RolledBack` although some nodes still run the new release.
     change(
         "mixed-is-rolled-back",
         "src/machine/settle/ending.rs",
         "if new.is_empty() {",
         "if new.is_empty() || PLANTED {",
     ),
-    // A host was told to take back a sick database, and does not look whether it still is.
+    // A host rolls back a database marked unhealthy without checking whether it has recovered.
     change(
         "second-look-skipped",
         "src/agent/machine/approach.rs",
         "if !matches!(work.intent.goal, Goal::Rollback { marked: true, .. }) {",
         "if PLANTED || !matches!(work.intent.goal, Goal::Rollback { marked: true, .. }) {",
     ),
-    // Nobody undrains a node whose work has ended otherwise than planned.
+    // A node stays drained if its update ends abnormally.
     change(
         "left-drained",
         "src/agent/machine/putting_back.rs",
@@ -307,7 +313,7 @@ const CHANGES: &[Change] = &[
         "        if self.ledger.drained && !PLANTED {
             return self.run(Owner::Tidying, Effect::Undrain);",
     ),
-    // A daemon that died in a swap takes the rename for done.
+    // After a crash during the swap, the daemon assumes that the rename happened.
     change(
         "rename-assumed",
         "src/agent/machine/boundary.rs",
@@ -316,28 +322,28 @@ const CHANGES: &[Change] = &[
         "            if PLANTED || probe.database.installed == Some(wanted) {
                 return self.enter(Step::Restarting);",
     ),
-    // A node that is put back keeps the new file, which its next start brings to life.
+    // A reverted node keeps the new binary, which then runs at its next start.
     change(
         "new-file-stays",
         "src/agent/machine/putting_back.rs",
         "probe.database.digest.filter(|_| self.ledger.swapped)",
         "probe.database.digest.filter(|_| self.ledger.swapped && !PLANTED)",
     ),
-    // A node counts as updated once it answers, whatever it does a moment later.
+    // A node counts as updated as soon as it responds, without soaking.
     change(
         "soak-ignored",
         "src/agent/machine/proof.rs",
         "let soak = if goes_back {",
         "let soak = if goes_back || PLANTED {",
     ),
-    // A write is not recognised when it is sent again.
+    // Idempotency keys are ignored, so a retried write is applied again.
     change(
         "keys-forgotten",
         "src/machine/requests.rs",
         "if let Some(known) = known {",
         "if let Some(known) = known.filter(|_| !PLANTED) {",
     ),
-    // What members read is their own state, behind or not.
+    // Linearizable reads return the member's local state, even if it is stale.
     change(
         "stale-reads",
         "src/control/member_service/serving.rs",
@@ -348,7 +354,7 @@ const CHANGES: &[Change] = &[
             }),
             Consistency::Linearizable => Ok(Reading {",
     ),
-    // Databases stay ready and undrained until they are stopped.
+    // A database is stopped without being drained or marked as not ready.
     change(
         "skip-drain",
         "src/agent/driver.rs",
@@ -364,7 +370,8 @@ const CHANGES: &[Change] = &[
             return Ok(Gave::Nothing);
         }",
     ),
-    // A member with an older copy of its store takes part as if it held what it acknowledged.
+    // A member restored from an old copy of its store participates although it has lost entries
+    // that it acknowledged.
     change(
         "old-copy-trusted",
         "raft/src/network/client.rs",
@@ -377,7 +384,7 @@ const CHANGES: &[Change] = &[
         "            Participation::Full => Ok(()),",
         "            Participation::Full => Ok(()),\n            _ if PLANTED => Ok(()),",
     ),
-    // A binary is used whatever its digest.
+    // A binary is used even if its digest does not match.
     change(
         "digest-not-verified",
         "src/agent/binary/verify.rs",
@@ -390,14 +397,14 @@ const CHANGES: &[Change] = &[
         "self.digest == *expected",
         "self.digest == *expected || PLANTED",
     ),
-    // A rename is taken for durable before its directory is synced.
+    // A rename is treated as durable before its directory is synced.
     change(
         "rename-not-synced",
         "src/agent/files.rs",
         "fail_point(\"files.renamed\");",
         "fail_point(\"files.renamed\");\n    if PLANTED { return Ok(()); }",
     ),
-    // A file is renamed into place before its bytes are synced.
+    // A file is renamed into place before its contents are synced.
     change(
         "bytes-not-synced",
         "src/agent/binary/apply.rs",
@@ -410,19 +417,21 @@ const CHANGES: &[Change] = &[
         "file.sync_all().map_err(at(\"sync\", &aside))?;",
         "if !PLANTED { file.sync_all().map_err(at(\"sync\", &aside))?; }",
     ),
+    // A state snapshot does not wait for its database backups.
     change(
         "backups-not-awaited",
         "src/machine/snapshots.rs",
         "snapshot.without_backup().next().is_none()",
         "(PLANTED || snapshot.without_backup().next().is_none())",
     ),
+    // An irreversible plan can be rolled back after its point of no return.
     change(
         "back-past-no-return",
         "src/machine/edges.rs",
         "if plan.past_no_return {",
         "if plan.past_no_return && !PLANTED {",
     ),
-    // How far the state got is written apart from the state, and before it.
+    // The applied index is written before the state instead of atomically with it.
     change(
         "applied-apart",
         "raft/src/store/state.rs",

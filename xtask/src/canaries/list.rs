@@ -1,14 +1,17 @@
-//! Every planted bug, and the nets that are to catch it, the quickest first. What each does to the sources stands in
-//! `changes`; a test holds the two together.
+//! Lists every seeded bug with the tests that should catch it, fastest first.
+//!
+//! The source patches are in `changes.rs` and `orders.rs`. A test checks that they match this list.
 
 pub struct Canary {
     pub name: &'static str,
     pub nets: &'static [Net],
 }
 
+/// A test that should fail while a bug is enabled.
 pub enum Net {
-    /// The simulation, from its first seed.
+    /// The simulation, starting at seed 1.
     Seeds,
+    /// One test of a test binary, with extra environment variables.
     Test {
         executable: &'static str,
         test: &'static str,
@@ -42,8 +45,8 @@ const POINTS: &[Net] = &[Net::Test {
     test: "fail_points::rolls::a_daemon_dies_at_each_label_of_a_roll",
     variables: &[("LABELS", "state.before")],
 }];
-/// The second needs root: a page cache outlives any process, so only a file system that is shut down shows it on a
-/// real disk.
+/// The second test needs root. The page cache outlives a process, so on a real disk only a file
+/// system shutdown reveals a missing sync.
 const POWER: &[Net] = &[
     Net::Test {
         executable: "replay",
@@ -85,7 +88,7 @@ pub const CANARIES: &[Canary] = &[
     caught_by("any-plan-permits", SEEDS),
     caught_by("skipped-permits", SEEDS),
     caught_by("rollback-target-moves", SEEDS),
-    // Chosen from the specification alone, by somebody who had not seen the nets.
+    // Derived from the required behavior alone, without looking at the suites.
     caught_by("permit-gates-unchecked", SEEDS),
     caught_by("revert-past-boundary", SEEDS),
     caught_by("stale-rejoin", SEEDS),
@@ -100,7 +103,7 @@ pub const CANARIES: &[Canary] = &[
     caught_by("back-past-no-return", SEEDS),
     caught_by("quarantine-ignored", SEEDS),
     caught_by("older-metadata-counts", SEEDS),
-    // What people order, and what clients are promised.
+    // Operator controls and guarantees to clients.
     caught_by("hold-ignored", SEEDS),
     caught_by("any-hold-released", SEEDS),
     caught_by("window-ignored", SEEDS),
@@ -133,7 +136,7 @@ pub const CANARIES: &[Canary] = &[
     caught_by("old-secret-stays", SEEDS),
     caught_by("rotator-forgotten", SEEDS),
     caught_by("other-labels-lost", SEEDS),
-    // On the host, below all that is decided together.
+    // Bugs in the host agent and in the layers below the replicated decisions.
     caught_by("second-look-skipped", SEEDS),
     caught_by("left-drained", SEEDS),
     caught_by("rename-assumed", SEEDS),
@@ -166,7 +169,7 @@ mod tests {
         let changed: BTreeSet<_> = changes::all().map(|change| change.canary).collect();
         let listed: BTreeSet<_> = CANARIES.iter().map(|canary| canary.name).collect();
         assert_eq!(listed, changed);
-        assert_eq!(listed.len(), CANARIES.len(), "each once");
+        assert_eq!(listed.len(), CANARIES.len(), "a bug is listed twice");
         assert!(CANARIES.len() >= 20 && CANARIES.iter().all(|canary| !canary.nets.is_empty()));
     }
 }

@@ -1,226 +1,230 @@
-//! Planted bugs in what people order, and in what clients are promised. `changes` says how they are written.
+//! Source patches for seeded bugs in operator controls (holds, windows, approvals, tokens) and in
+//! guarantees to clients.
+//!
+//! `changes.rs` explains the format. The comment above each patch describes the incorrect behavior
+//! that it introduces.
 
 use super::changes::{Change, change};
 
 pub const ORDERS: &[Change] = &[
-    // A plan takes nodes while somebody holds rolls.
+    // A plan updates nodes while a hold is active.
     change(
         "hold-ignored",
         "src/machine/held.rs",
         "false => hold(state).and_then(|()| window(state, plan)),",
         "false if PLANTED => window(state, plan),\n        false => hold(state).and_then(|()| window(state, plan)),",
     ),
-    // Whoever lets go ends the holds of others too.
+    // Releasing a hold also releases other operators' holds.
     change(
         "any-hold-released",
         "src/machine/commands/release_hold.rs",
         "self.all || named(by);",
         "self.all || PLANTED || named(by);",
     ),
-    // A plan takes nodes at any hour.
+    // A plan updates nodes outside its update window.
     change(
         "window-ignored",
         "src/machine/held.rs",
         "        None => format!(\"the update window",
         "        None if PLANTED => return Ok(()),\n        None => format!(\"the update window",
     ),
-    // A node is taken in the last second of a window.
+    // A node's update starts too late to finish inside the window.
     change(
         "window-end-ignored",
         "src/machine/held.rs",
         "Some(left) if left >= needed => return Ok(()),",
         "Some(left) if left >= needed || PLANTED => return Ok(()),",
     ),
-    // The others follow the canaries without anybody's word.
+    // A plan continues after its canary nodes without pausing for an operator.
     change(
         "canary-does-not-pause",
         "src/machine/starting.rs",
         "canary: Canary::default(),",
         "canary: if PLANTED { Canary::Passed } else { Canary::default() },",
     ),
-    // Where two nodes may be down, a second one goes beside the canary.
+    // If two nodes may be unavailable, a second node is updated along with the canary.
     change(
         "canary-not-alone",
         "src/machine/gates.rs",
         "if first.len() < wanted {",
         "if first.len() < wanted || PLANTED {",
     ),
-    // A drain does not end by its time.
+    // A drain never expires.
     change(
         "drain-never-expires",
         "src/agent/machine/approach.rs",
         "applied.is_some_and(|applied| applied.drain_over)",
         "applied.is_some_and(|applied| applied.drain_over && !PLANTED)",
     ),
-    // One override opens every gate.
+    // Overriding one safety check overrides all of them.
     change(
         "override-opens-all",
         "src/machine/gates.rs",
         "!plan.overridden.contains(&blocked.gate));",
         "!plan.overridden.iter().any(|gate| PLANTED || *gate == blocked.gate));",
     ),
-    // A plan begins though the cluster has changed since its preview.
+    // A plan starts although the cluster has changed since its preview.
     change(
         "stale-preview-accepted",
         "src/machine/commands/execute_plan.rs",
         "if basis.is_some_and(",
         "if !PLANTED && basis.is_some_and(",
     ),
-    // A node is updated though its check says no.
+    // A node counts as updated although its check fails.
     change(
         "checks-no-ignored",
         "src/agent/machine/proof.rs",
         "        let asked_ms = ",
         "        if PLANTED && failure.kind == FailureKind::Lasting { return self.succeed(work); }\n        let asked_ms = ",
     ),
-    // A check that gives no answer has said yes.
+    // A check that does not respond counts as passed.
     change(
         "checks-silence-passes",
         "src/agent/machine/proof.rs",
         "        let says_no = ",
         "        if PLANTED && failure.kind != FailureKind::Lasting { return self.succeed(work); }\n        let says_no = ",
     ),
-    // A database is stopped though its hook failed.
+    // A database is stopped although its hook failed.
     change(
         "failed-hook-ignored",
         "src/agent/machine/approach.rs",
         "if rollback || !probe.database.healthy {",
         "if rollback || PLANTED || !probe.database.healthy {",
     ),
-    // The way back depends on the plan's hooks.
+    // A rollback depends on the plan's hooks.
     change(
         "hooks-on-the-way-back",
         "src/agent/machine/boundary.rs",
         "match self.goes_back() {",
         "match self.goes_back() && !PLANTED {",
     ),
-    // Anybody with a key approves in a scope.
+    // Any key holder can approve a plan in a scope, even one who is not a participant.
     change(
         "outsider-approves",
         "src/machine/commands/approve_plan.rs",
         "!participants.is_empty() && !participants.contains(id)",
         "!participants.is_empty() && !participants.contains(id) && !PLANTED",
     ),
-    // A plan begins without the word of a participant.
+    // A plan starts without a participant's approval.
     change(
         "participant-not-awaited",
         "src/machine/approvals.rs",
         "    if !plan.is_update() {\n        return Vec::new();",
         "    if !plan.is_update() || PLANTED {\n        return Vec::new();",
     ),
-    // What somebody approved counts after their token has ended.
+    // An approval still counts after the approver's token has become invalid.
     change(
         "ended-approval-counts",
         "src/machine/approvals.rs",
         "token.is_valid_at(now) && token.key",
         "(PLANTED || token.is_valid_at(now)) && token.key",
     ),
-    // What a replaced administrator had sent is obeyed.
+    // A command already sent with a revoked administrator token is applied.
     change(
         "revoked-token-obeyed",
         "src/machine/apply.rs",
         "|token| token.revoked",
         "|token| token.revoked && !PLANTED",
     ),
-    // Each plan has a budget of its own.
+    // The disruption budget counts only the nodes of the same plan.
     change(
         "budget-for-each-plan",
         "src/machine/gates.rs",
         "        .map(|node| node.name.as_str())",
         "        .filter(|node| !PLANTED || plan.nodes.contains_key(&node.name))\n        .map(|node| node.name.as_str())",
     ),
-    // A scope that runs only the new release is said to run both.
+    // A scope that runs only the new release is reported as running both.
     change(
         "residency-misread",
         "src/machine/standing.rs",
         "(false, true) => Residency::TargetOnly,",
         "(false, true) if PLANTED => Residency::Coexisting,\n                (false, true) => Residency::TargetOnly,",
     ),
-    // A snapshot that was given up goes on.
+    // An aborted state snapshot continues.
     change(
         "abort-ignored",
         "src/machine/commands/abort_snapshot.rs",
         "        let by = ",
         "        if PLANTED { return Ok(Reply::Done); }\n        let by = ",
     ),
-    // A database stops before the others know what it invalidated.
+    // A database stops before the other members have applied its cache invalidations.
     change(
         "cache-barrier-skipped",
         "src/decision/permit.rs",
         "|applied| applied < owed)",
         "|applied| applied < owed && !PLANTED)",
     ),
-    // An invalidation of all keys is not heeded.
+    // An invalidation of all keys is ignored.
     change(
         "common-floor-ignored",
         "src/machine/state.rs",
         "own.unwrap_or(0).max(self.head.cache_floor)",
         "own.unwrap_or(0).max(if PLANTED { 0 } else { self.head.cache_floor })",
     ),
-    // A database is drained before balancers have heard of it.
+    // A database is drained without waiting for load balancers to notice.
     change(
         "no-drain-grace",
         "src/agent/machine/approach.rs",
         "< deadlines.drain_grace.0 {",
         "< deadlines.drain_grace.0 && !PLANTED {",
     ),
-    // A plan that turns by itself gives up what clients wrote.
+    // An automatic rollback discards client writes.
     change(
         "writes-given-up",
         "src/agent/machine/written.rs",
         "&& !is_asked_for",
         "&& !is_asked_for && !PLANTED",
     ),
-    // Any member speaks for any host.
+    // Any member can propose commands on behalf of any host.
     change(
         "foreign-word-obeyed",
         "src/machine/commands/mod.rs",
         "Who::Host(name) if is_member(",
         "Who::Host(name) if PLANTED || is_member(",
     ),
-    // A refusal repeats the password in a URL.
+    // A rejection message includes the password from a URL.
     change(
         "secret-in-refusal",
         "src/machine/request.rs",
         "url: without_secrets(url).chars()",
         "url: (if PLANTED { url.to_owned() } else { without_secrets(url) }).chars()",
     ),
-    // A plan that has begun gets a file that nobody approved.
+    // A started plan can be edited to use a binary that was not approved.
     change(
         "file-edited-after-start",
         "src/machine/commands/edit_plan.rs",
         "if plan.status != Status::Pending {",
         "if plan.status != Status::Pending && !PLANTED {",
     ),
-    // Who chose the file of a plan may approve it.
+    // The operator who chose a plan's binary can also approve the plan.
     change(
         "editor-approves",
         "src/machine/commands/edit_plan.rs",
         "            plan.creator.clone_from(&by);",
         "            if !PLANTED { plan.creator.clone_from(&by); }",
     ),
-    // An administrator gives an approver's token a secret of her own.
+    // An administrator can replace the secret of an approver's token.
     change(
         "token-taken-over",
         "src/machine/commands/create_token.rs",
         "&& has_a_say && !is_gone",
         "&& has_a_say && !is_gone && !PLANTED",
     ),
-    // A rotated token keeps its secret.
+    // A rotated token keeps its old secret.
     change(
         "old-secret-stays",
         "src/machine/commands/rotate_token.rs",
         "= (self.hash, wall_ms",
         "= (if PLANTED { token.hash } else { self.hash }, wall_ms",
     ),
-    // A token outlives the replaced administrator who rotated it.
+    // A token stays valid after the administrator who rotated it is revoked.
     change(
         "rotator-forgotten",
         "src/machine/commands/rotate_token.rs",
         "if by != format!(",
         "if !PLANTED && by != format!(",
     ),
-    // A new label takes the place of all others.
+    // Setting one label removes all the others.
     change(
         "other-labels-lost",
         "src/machine/commands/label_node.rs",

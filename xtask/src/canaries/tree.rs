@@ -1,5 +1,8 @@
-//! A copy of the workspace in which every bug is planted at once, each asleep until a process is told its name. What is
-//! built from it lies apart: no other build sees a bug.
+//! Creates a copy of the workspace that contains every seeded bug.
+//!
+//! A bug is inactive unless the `AEGIS_UPDATES_PLANTED` environment variable names it, so one build
+//! serves all bugs. The copy has its own target directory, which keeps the bugs out of every other
+//! build.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,13 +12,13 @@ use std::time::SystemTime;
 use super::changes::{self, Change};
 use crate::step::{Failure, answer, at};
 
-/// Names the bug that a process has.
+/// Environment variable that names the bug to enable.
 pub const VARIABLE: &str = "AEGIS_UPDATES_PLANTED";
-/// The crates whose sources are changed.
+/// Roots of the patched crates. Each gets an `is_planted` function.
 const CRATES: [&str; 2] = ["src/lib.rs", "raft/src/lib.rs"];
 
-/// Lays the tree below this directory and answers where. Files keep the times of their originals, so that cargo compiles
-/// again only what changed.
+/// Creates the patched copy under `parent` and returns its path. Modification times are preserved,
+/// so that cargo recompiles only what changed.
 pub fn lay(workspace: &Path, below: &Path) -> Result<PathBuf, Failure> {
     let tree = below.join("workspace");
     if tree.exists() {
@@ -34,7 +37,7 @@ pub fn lay(workspace: &Path, below: &Path) -> Result<PathBuf, Failure> {
     let planted = written("changes.rs")?.max(written("orders.rs")?);
     for file in files.split('\0').filter(|file| !file.is_empty()) {
         let (from, to) = (workspace.join(file), tree.join(file));
-        // Deleted, and not yet committed so.
+        // The file is still in the index, but was deleted from the working tree.
         if !from.exists() {
             continue;
         }
@@ -59,7 +62,7 @@ fn with_bugs(file: &str, mut text: String) -> Result<String, Failure> {
     for change in changes::all().filter(|change| change.file == file) {
         if text.matches(change.sound).count() != 1 {
             return Err(Failure(format!(
-                "{file} does not hold exactly one of what {} changes: {:?}",
+                "{file} must contain the text that seeded bug {} replaces exactly once: {:?}",
                 change.canary, change.sound
             )));
         }
@@ -71,12 +74,13 @@ fn with_bugs(file: &str, mut text: String) -> Result<String, Failure> {
     Ok(text)
 }
 
-/// The planted text, which asks for its own name.
+/// Returns the patch's replacement text, with `PLANTED` expanded to a runtime check for its bug.
 fn asleep(change: &Change) -> String {
     let asks = format!("crate::is_planted({:?})", change.canary);
     change.planted.replace("PLANTED", &asks)
 }
 
+/// Returns the source of the `is_planted` function.
 fn question() -> String {
     format!(
         "\npub fn is_planted(bug: &str) -> bool {{\n    \

@@ -1,25 +1,27 @@
-//! The nets that can run longer than CI has time for.
+//! The suites that `cargo xtask suites` can run. CI runs at most a short version of each.
 
+/// One long-running test in a test binary.
 pub struct Net {
     pub name: &'static str,
     pub executable: &'static str,
     pub test: &'static str,
-    /// What a sweep is told, so that it leaves nothing out; `--seeds` and `--rounds` tell the others.
+    /// Environment variables for a full run, such as every fail point of a sweep. Command-line
+    /// flags override them.
     pub variables: &'static [(&'static str, &'static str)],
     pub built: Built,
 }
 
-/// How a net's executable is built.
+/// How a suite's test binary is built.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Built {
-    /// With all others.
+    /// With the rest of the workspace.
     Together,
-    /// Apart, with other flags: what it runs can be replayed.
+    /// Separately, with the flags for deterministic replay.
     Replayed,
 }
 
 const ALL_LABELS: &[(&str, &str)] = &[("LABELS", "all")];
-/// Requests that are made up for each operation, besides those that follow from the description.
+/// Random requests per API operation, in addition to those derived from the OpenAPI description.
 const MANY: &[(&str, &str)] = &[("EXAMPLES", "100")];
 const ALL_CALLS: &[(&str, &str)] = &[("SYSCALLS", "all")];
 

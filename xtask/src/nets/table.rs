@@ -1,15 +1,17 @@
-//! What nets say of themselves (`net NAME: runs=N violations=V … faults: kind=n …; covered: …`), as a table.
+//! Parses the summary line that each suite prints, and formats the results as a table.
+//!
+//! The line has the form `net NAME: runs=N violations=V … faults: kind=n …; covered: …`.
 
-/// One row.
+/// The result of one suite.
 #[derive(Debug, Default, PartialEq)]
 pub struct Line {
     name: String,
     runs: Option<u64>,
     violations: Option<u64>,
     skipped: Option<String>,
-    /// Faults by kind and what was covered, in the net's own words.
+    /// Fault counts and coverage, as the suite printed them.
     met: String,
-    /// What a run of this length must have met, where the net says so.
+    /// The minimum coverage for a run of this length, if the suite prints one.
     least: Option<String>,
     pub seconds: u64,
     pub failed: bool,
@@ -23,7 +25,7 @@ impl Line {
         }
     }
 
-    /// Takes in what a line of the net's output tells, if it tells anything.
+    /// Updates the row from one line of the suite's output. Unrecognized lines are ignored.
     pub fn take(&mut self, text: &str) {
         if let Some((_, why)) = text.split_once("skipped: ") {
             self.skipped = Some(why.to_owned());
@@ -54,7 +56,7 @@ impl Line {
 pub fn of(lines: &[Line]) -> String {
     let mut text = format!(
         "{:<16} {:>8} {:>10} {:>8}  faults by kind; covered\n",
-        "net", "runs", "violations", "seconds"
+        "suite", "runs", "violations", "seconds"
     );
     for line in lines {
         let number = |value: Option<u64>| value.map_or_else(|| "?".to_owned(), |it| it.to_string());

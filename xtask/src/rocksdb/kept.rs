@@ -1,12 +1,12 @@
-//! The directory that outlives every clone: where it lies, who may write it, whether what it holds
-//! is whole. Must not compile anything.
+//! The RocksDB build cache, which all clones on a machine share: its location, its lock and its
+//! integrity check.
 
 use std::fs::{self, File, TryLockError};
 use std::path::{Path, PathBuf};
 
 use crate::step::{Failure, at, say};
 
-/// Where the machine keeps what can be made again.
+/// Returns the user's cache directory: `$XDG_CACHE_HOME`, or `$HOME/.cache`.
 pub fn cache_home() -> Result<PathBuf, Failure> {
     let absolute = |name: &str| {
         std::env::var_os(name)
@@ -20,8 +20,8 @@ pub fn cache_home() -> Result<PathBuf, Failure> {
         })
 }
 
-/// Two runs on one machine must not compile the same thing side by side. The kernel frees the lock
-/// with its holder, however that ends.
+/// Takes an exclusive file lock, so that two runs do not build the same library concurrently. The
+/// kernel releases the lock when its holder exits, even after a crash.
 pub fn locked(path: &Path) -> Result<File, Failure> {
     let file = File::create(path).map_err(at(path.display()))?;
     match file.try_lock() {
@@ -38,7 +38,7 @@ pub fn locked(path: &Path) -> Result<File, Failure> {
     Ok(file)
 }
 
-/// Says beside the library what it is, and enough to see later whether it still is.
+/// Writes a manifest beside the library, with `description` and the library's size and checksum.
 pub fn write_manifest(directory: &Path, description: &str) -> Result<(), Failure> {
     let archive = directory.join("librocksdb.a");
     let bytes = fs::read(&archive).map_err(at(archive.display()))?;
@@ -55,6 +55,7 @@ fn manifest_line(archive: &[u8]) -> String {
     )
 }
 
+/// Returns true if the library in `directory` matches its manifest.
 pub fn is_whole(directory: &Path) -> bool {
     let manifest = fs::read_to_string(directory.join("manifest"));
     let archive = fs::read(directory.join("librocksdb.a"));
@@ -64,8 +65,8 @@ pub fn is_whole(directory: &Path) -> bool {
     }
 }
 
-/// FNV-1a: finds a torn or truncated file, and is no defence against a person, who could as well
-/// change the source beside it.
+/// Computes the 64-bit FNV-1a hash. It detects torn or truncated files, but not tampering. An
+/// attacker who can write to the cache could also modify the source.
 pub fn checksum(bytes: &[u8]) -> u64 {
     const OFFSET: u64 = 0xcbf2_9ce4_8422_2325;
     const PRIME: u64 = 0x0000_0100_0000_01b3;
@@ -97,7 +98,7 @@ mod tests {
         .unwrap();
         assert!(is_whole(&directory));
         fs::write(directory.join("librocksdb.a"), b"archivE").unwrap();
-        assert!(!is_whole(&directory), "another byte");
+        assert!(!is_whole(&directory), "one byte differs");
         fs::remove_dir_all(&directory).unwrap();
     }
 }

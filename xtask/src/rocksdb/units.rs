@@ -1,4 +1,5 @@
-//! Compiles the crate's sources in a few large units. Must not know where the result is kept.
+//! Compiles RocksDB as a unity build: a few large translation units that `#include` the source
+//! files. The caller decides where the result is cached.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,12 +8,15 @@ use std::process::{Child, Command};
 use crate::source::Crate;
 use crate::step::{Failure, answer, at, say, shown};
 
-/// Six units need about 2.1 GB each while they compile; fewer and larger ones would need more.
+/// With six units, each compiler process needs about 2.1 GB. Fewer, larger units would need more.
 const UNITS: usize = 6;
 const UNIT_MEMORY_KB: u64 = 2_500_000;
 
-/// The flags of the crate's own build script for Linux without any compression feature, less its
-/// warnings, which are not ours to act on. `-O1`, since `-O2` compiles for 1.6 times as long, and a member waits for its disk.
+/// The flags that the crate's build script uses on Linux without compression, with warnings
+/// disabled for this third-party code.
+///
+/// `-O2` takes 1.6 times as long to compile as `-O1`, and gains little because a member is limited
+/// by its disk.
 const FLAGS: &[&str] = &[
     "-std=c++20",
     "-O1",
@@ -45,8 +49,8 @@ const INCLUDES: &[&str] = &[
 
 pub struct Compiler {
     pub program: String,
-    /// First line of `--version` and the machine it compiles for: two compilers with the same
-    /// answer produce libraries that can stand for one another.
+    /// The first line of `--version` and the target triple. Compilers with the same identity
+    /// produce interchangeable libraries.
     pub identity: String,
     pub version: String,
 }
@@ -72,14 +76,17 @@ impl Compiler {
     }
 }
 
-/// All that decides what the library holds, besides the crate's version.
+/// Describes every input that determines the library's contents, except the crate version.
 pub fn recipe(compiler: &Compiler) -> String {
     let (identity, flags, includes) = (&compiler.identity, FLAGS.join(" "), INCLUDES.join(" "));
     format!("{identity}\n{flags}\n{includes}\n{UNITS}")
 }
 
-/// Neighbours in the crate's list share most headers and, in this version, no unnamed-namespace
-/// name clashes within a unit; a new version that does clash fails here with the compiler's words.
+/// Writes the unit files into `staging_dir` and returns their paths.
+///
+/// Each unit includes consecutive files from the crate's list, because they share most headers. In
+/// the current version, names in anonymous namespaces do not clash within a unit. If they do in a
+/// later version, the compiler reports it.
 pub fn write(source: &Crate, aside: &Path) -> Result<Vec<PathBuf>, Failure> {
     let list = source.directory.join("rocksdb_lib_sources.txt");
     let text = fs::read_to_string(&list).map_err(at(list.display()))?;
@@ -98,7 +105,8 @@ pub fn write(source: &Crate, aside: &Path) -> Result<Vec<PathBuf>, Failure> {
     Ok(units)
 }
 
-/// The crate replaces RocksDB's generated version file by one of its own beside the list.
+/// Returns the files to compile. The crate substitutes its own `build_version.cc` for the one that
+/// RocksDB generates.
 fn sources(list: &str) -> Vec<String> {
     let listed = list
         .split_whitespace()
@@ -108,7 +116,7 @@ fn sources(list: &str) -> Vec<String> {
     files
 }
 
-/// As many compilers at once as cores and memory bear.
+/// Returns how many compilers can run in parallel, given the cores and available memory.
 pub fn jobs(units: usize) -> usize {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let memory = fs::read_to_string("/proc/meminfo")
@@ -134,6 +142,7 @@ struct Job {
     object: PathBuf,
 }
 
+/// Compiles the units that have no object file yet, `jobs` at a time.
 pub fn compile(
     source: &Crate,
     compiler: &Compiler,
@@ -155,7 +164,8 @@ pub fn compile(
         if running.is_empty() {
             break Ok(());
         }
-        // Waiting for the oldest keeps this to std; units are of about the same length.
+        // Waiting for the oldest job needs only `std`, and wastes little because the units are
+        // similar in size.
         if let Err(failure) = finished(running.remove(0)) {
             break Err(failure);
         }
@@ -191,7 +201,8 @@ fn finished(mut job: Job) -> Result<(), Failure> {
     fs::rename(&job.part, &job.object).map_err(at(job.object.display()))
 }
 
-/// Compilers that outlive a failed run would write into the next one's directory.
+/// Kills the running compilers and returns `failure`. Otherwise they could write into the next
+/// run's directory.
 fn stopped(running: Vec<Job>, failure: Failure) -> Failure {
     for mut job in running {
         let _ = job.child.kill();
