@@ -1,6 +1,13 @@
-//! Real daemons beside real databases, all processes of their own, looked at from outside. The cluster
-//! and the eyes are the demo's; timings too, which are short and printed: election 500 to 1000 ms, a
-//! quorum grace of 6 s.
+//! End-to-end tests: real daemons and databases run as separate processes, and an external observer
+//! records what they do.
+//!
+//! The cluster, the observer and the timings come from the testbed crate, which the demo also uses.
+//! The timings are short, and each test prints them: elections take 500 to 1000 ms, and the
+//! quorum-loss grace period is 6 s. The database is usually the reference node, a small test
+//! database whose releases can be built with faults. Releases are served by the origin, a local web
+//! server.
+//!
+//! `stage` has the helpers that most tests share.
 
 mod support;
 

@@ -1,5 +1,5 @@
-//! What several people or members must agree on, on real daemons: the second document's runbook for a managed quorum, and
-//! which cached values still count.
+//! Tests plan approvals in a scope with named approvers (a managed quorum), and cache reads on a
+//! member without a quorum.
 
 use std::path::Path;
 use std::process::Output;
@@ -20,12 +20,12 @@ use crate::signed::{summary, versions};
 use crate::stage::{self, HASTE, PATIENCE, standing, told, typed};
 use crate::support::wait::wait_until;
 
-/// For so long one participant does not answer: longer than any of a daemon's own waits.
+/// How long one approver withholds approval. Longer than any of the daemon's own timeouts.
 const UNDECIDED: Duration = Duration::from_secs(60);
-/// Between two tries to begin the plan without him.
+/// Interval between attempts to start the plan without that approval.
 const TRIES_EVERY: Duration = Duration::from_secs(5);
 
-/// A token and a key of one's own.
+/// An approver, with the paths of their token file and signing key.
 pub struct Person {
     pub token: String,
     pub key: String,
@@ -61,7 +61,7 @@ impl Person {
         }
     }
 
-    /// An approval as the API takes it, made the way a program outside would.
+    /// Builds a signed approval request, as an external program would.
     pub async fn signs(&self, cluster: &Cluster, plan: &str, revision: u64, of: &Release) -> Value {
         let shown = cluster.api.get("/cluster", PATIENCE).await.unwrap();
         let (
@@ -78,7 +78,7 @@ impl Person {
         json!({ "revision": revision, "signature": Base64::from(signature.unwrap()) })
     }
 
-    /// Sends an approval of p-1; why it was refused.
+    /// Submits an approval of p-1. Returns the error message if it is rejected.
     async fn brings(&self, cluster: &Cluster, approval: &Value, key: &str) -> Option<String> {
         let api = self.api(cluster);
         let answer = api.post("/plans/p-1/approvals", approval, key, PATIENCE);
@@ -99,14 +99,15 @@ async fn participants(cluster: &Cluster, scope: &str, nodes: &str, approvers: &s
     told(cluster, "n1", &set).await;
 }
 
-/// Makes p-1 for the scope `payments`, which then waits.
+/// Creates p-1 for the scope `payments`. The plan then waits for approvals.
 async fn proposed(cluster: &Cluster) -> Release {
     let recipe = Recipe::sound("1.1.0");
     let (release, url) = cluster.publish(&recipe, "server").await.unwrap();
     let roll = ["--yes", "roll", "1.1.0", "--url", &url, "--detach"];
     let what = ["--sha256", &release.sha256, "--scope", "payments"];
     let roll = [&roll[..], &what, &HASTE[..]].concat();
-    // Who is on a host may be anybody, also one of those who approve it.
+    // The control socket does not identify the caller, who could be one of the approvers, so a
+    // token is required.
     let unknown = typed(cluster, "n3", &roll).await;
     let said = String::from_utf8_lossy(&unknown.stderr).into_owned();
     assert!(said.contains("--token-file"), "{said}");
@@ -119,7 +120,7 @@ async fn proposed(cluster: &Cluster) -> Release {
     release
 }
 
-/// p-1 cannot be begun, for want of exactly these participants.
+/// Asserts that p-1 cannot start, and that exactly these approvals are missing.
 async fn waits_for(cluster: &Cluster, missing: &[&str]) {
     let early = typed(cluster, "n1", &["plan", "execute", "p-1"]).await;
     let said = String::from_utf8_lossy(&early.stderr).into_owned();
@@ -148,7 +149,10 @@ async fn kill_the_leader(cluster: &mut Cluster) {
     cluster.answers(&leader).await.unwrap();
 }
 
-/// Anna, Ben and Carl decide for `payments`, Erik for `search`, Frank for nothing. Afterwards only Ben's yes is missing.
+/// Checks that only current approvers of the scope can approve, and only for the current revision.
+///
+/// Anna, Ben and Carl approve for `payments`, Erik for `search`, and Frank for no scope. Returns
+/// Ben, whose approval is the only one still missing.
 async fn only_participants_count(cluster: &Cluster) -> Person {
     let anna = Person::new(cluster, "anna").await;
     let ben = Person::new(cluster, "ben").await;
@@ -194,12 +198,15 @@ async fn only_participants_count(cluster: &Cluster) -> Person {
     }
     let yes = anna.approves(cluster).await;
     assert!(yes.status.success(), "{yes:?}");
-    // What he signed went with his token, and the scope waits for him until somebody takes him out.
+    // Revoking Carl's token voided his approval. The scope requires it until he is removed from the
+    // approvers.
     waits_for(cluster, &["ben", "carl"]).await;
     participants(cluster, "payments", "n1,n2", "anna,ben").await;
     ben
 }
 
+/// A plan that lacks one approval stays pending for a minute and across a leader change, then runs
+/// once it is approved.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_managed_quorum_waits_for_its_last_participant() {
     let mut cluster = stage::cluster().await;
@@ -236,7 +243,7 @@ async fn a_managed_quorum_waits_for_its_last_participant() {
     assert_eq!(processes()[2], before[2]);
 }
 
-/// Its own state is from before, and somebody may have said since that the value was changed.
+/// The member's state may be stale, so it cannot know whether the value has been invalidated.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_is_cut_off_serves_no_cached_value() {
     let mut cluster = stage::cluster().await;

@@ -1,4 +1,5 @@
-//! The web page in a real browser: somebody signs in, sees a plan wait for approval, pauses a roll, undoes it and signs out.
+//! Tests the web page in a real browser. An operator signs in, sees a plan wait for approval,
+//! pauses the roll, rolls it back and signs out.
 
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::releases::Recipe;
@@ -6,7 +7,7 @@ use aegis_updates_testbed::releases::Recipe;
 use crate::stage::{self, told, typed};
 use crate::support::browser::Browser;
 
-/// The secret of a new token.
+/// Creates a token and returns its secret.
 pub async fn token(cluster: &Cluster, id: &str, more: &[&str]) -> String {
     let made = typed(
         cluster,
@@ -21,7 +22,7 @@ pub async fn token(cluster: &Cluster, id: &str, more: &[&str]) -> String {
     secret.unwrap_or_else(|| panic!("{made:?}")).to_owned()
 }
 
-/// Gives the exit code.
+/// Publishes the release, runs `roll`, and returns the exit code.
 pub async fn roll(cluster: &Cluster, recipe: &Recipe, flags: &[&str]) -> Option<i32> {
     let version = &recipe.version;
     let (release, url) = cluster.publish(recipe, version).await.unwrap();
@@ -40,7 +41,7 @@ pub async fn roll(cluster: &Cluster, recipe: &Recipe, flags: &[&str]) -> Option<
     ended.status.code()
 }
 
-/// Alice makes p-1, and it begins once Bob has approved it.
+/// Creates p-1 as Alice, approves it as Bob and starts it, checking the page at each step.
 async fn approved_roll(cluster: &Cluster, browser: &Browser, alice: &str) {
     let file = |name: &str| cluster.directory().join(name).display().to_string();
     let (key, public, alices, bobs) = (file("key"), file("key.pub"), file("alice"), file("bob"));
@@ -95,7 +96,7 @@ async fn a_roll_is_paused_and_undone_by_clicking() {
     browser.reads("UPDATING").await;
     let streams = "performance.getEntriesByType('resource').some((got) => got.name.endsWith('/journal/events'))";
     assert_eq!(browser.value(streams).await, true);
-    // Only then is there something to undo.
+    // There is nothing to roll back until a node has been updated.
     browser.reads("soaking for another").await;
     browser.act("Pause", "clients complain").await;
     browser.reads("ATTENTION").await;

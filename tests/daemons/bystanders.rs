@@ -1,4 +1,4 @@
-//! Daemons die, and the databases beside them do not notice.
+//! Tests that killing daemons and supervisors affects neither the databases nor their clients.
 
 use std::net::SocketAddr;
 use std::ops::Range;
@@ -17,8 +17,8 @@ use crate::stage::{self, PATIENCE};
 use crate::support::wait::{wait_for, wait_until};
 
 const DEATHS: u32 = 20;
-/// The ordinary run is shorter than a minute and says so, but longer than any election, lease or health
-/// age; `HOLD_SECS=60` is the long form.
+/// Default time with all daemons down. Longer than any election, lease or health sample age. Set
+/// `HOLD_SECS=60` for a longer run.
 const ALL_DOWN: Duration = Duration::from_secs(20);
 const HOLD: &str = "HOLD_SECS";
 
@@ -54,7 +54,7 @@ async fn a_daemon_that_dies_twenty_times_leaves_its_database_alone() {
     println!("writes to n2 with its daemon down and up by turns: {writes:?}");
     assert!(
         writes.iter().all(|writes| *writes > 0),
-        "a time without a write to the database in question: {writes:?}"
+        "the database received no write in one of the intervals: {writes:?}"
     );
     let record = observer.finish().await;
     assert_eq!(
@@ -69,7 +69,7 @@ fn is_ours(pid: &u32) -> bool {
     program.is_ok_and(|path| path.ends_with("aegis-updates"))
 }
 
-/// The daemon, and the database's supervisor with it, by either signal.
+/// Stops a host's daemon and supervisor ten times, alternating between SIGKILL and SIGTERM.
 #[tokio::test(flavor = "multi_thread")]
 async fn all_of_ours_on_a_host_ends_ten_times_and_the_database_runs_on() {
     let mut cluster = stage::cluster().await;
@@ -85,7 +85,7 @@ async fn all_of_ours_on_a_host_ends_ten_times_and_the_database_runs_on() {
         .await;
         for pid in ours {
             let pid = Pid::from_raw(pid.cast_signed()).unwrap();
-            // A passing helper of ours may have ended by itself.
+            // A short-lived helper process may already have exited.
             let _ = kill_process(pid, signal);
         }
         cluster.host_mut("n2").unwrap().stop().await.unwrap();
@@ -138,13 +138,14 @@ async fn traffic_does_not_notice_that_all_daemons_are_down() {
     assert!(balancer.events().len() == 3, "{:#?}", balancer.events());
 }
 
-/// Long enough for each database to get its share.
+/// Waits for enough further requests that each database receives some.
 async fn goes_on(load: &Load) {
     let sent = load.sent();
     let more = async || load.sent() > sent + 60;
     wait_until(PATIENCE, "traffic goes on", more).await;
 }
 
+/// Starts a balancer in front of the databases, and a load through it.
 async fn traffic(cluster: &Cluster) -> (Balancer, Load) {
     let backends = cluster.hosts.iter().map(|host| host.backend()).collect();
     let any = SocketAddr::from(([127, 0, 0, 1], 0));
@@ -163,6 +164,7 @@ async fn traffic(cluster: &Cluster) -> (Balancer, Load) {
     (balancer, Load::start(&plan, cluster.tools.clock))
 }
 
+/// Asserts that no request failed and no acknowledged write was lost.
 async fn nothing_failed(cluster: &Cluster, log: &Log) {
     let failed: Vec<String> = log
         .sent

@@ -1,5 +1,5 @@
-//! Clients of one member's API who go on asking while the other members are away: what they asked, how
-//! soon they were answered, and with which word. What the words must be is judged here too.
+//! API clients that keep calling one member while the other members are down. They record each
+//! request, its latency and its response, and `CallLog::check` verifies the result.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,22 +14,22 @@ use tokio_util::sync::CancellationToken;
 
 use crate::stage::PATIENCE;
 
-/// The write timeout, and what the specification allows on top of it.
+/// The write timeout plus the allowed margin.
 const ANSWERED_WITHIN: Duration = Duration::from_millis(2_500);
-/// Enough that some are always on their way, also when most wait for two seconds.
+/// Enough clients that some requests are always in flight, even if most wait for two seconds.
 const CLIENTS: usize = 40;
-/// A principal may ask 50 times a second.
+/// The clients share several tokens because each principal is limited to 50 requests per second.
 const PRINCIPALS: usize = 8;
-/// Between two requests of one client.
+/// Delay between two requests of one client.
 const PACE: Duration = Duration::from_millis(150);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
-    /// Answered from the member's own state.
+    /// A read that the member serves from its own state.
     Local,
     Read,
     Write,
-    /// It may rightly take longer than a write, as soon as there is a quorum.
+    /// An operation that may take longer than a write while there is a quorum.
     Long,
 }
 
@@ -39,10 +39,11 @@ struct Ask {
     method: &'static str,
     path: String,
     body: Option<Value>,
-    /// The token that it makes, by name.
+    /// The name of the token that the request creates, if any.
     makes: Option<String>,
 }
 
+/// A request with its timing and response.
 #[derive(Debug)]
 struct Asked {
     ask: Ask,
@@ -51,28 +52,28 @@ struct Asked {
     answer: Result<Answer, String>,
 }
 
-/// Clients at work.
+/// A set of running clients.
 pub struct Callers {
     stop: CancellationToken,
     answered: Arc<AtomicUsize>,
     clients: JoinSet<Vec<Asked>>,
 }
 
-/// Everything that was asked.
+/// Every call that the clients made.
 pub struct Asks(Vec<Asked>);
 
-/// What they ask about, and where.
+/// The member to call, and the objects that the requests refer to.
 #[derive(Debug, Clone)]
 pub struct Subject {
     pub member: String,
     pub plan: String,
-    /// A node that is not taken yet; nothing that is asked about it changes anything.
+    /// A node whose update has not started. No request about it changes anything.
     pub node: String,
-    /// A plan like the one that is live.
+    /// A request body for a plan like the active one.
     pub body: Value,
 }
 
-/// Who they are to the API; made while the cluster can still make tokens.
+/// Creates the clients' tokens. Call this while the cluster still has a quorum.
 pub async fn principals(api: &Api) -> Vec<Api> {
     let mut principals = Vec::new();
     for number in 0..PRINCIPALS {
@@ -108,7 +109,7 @@ impl Callers {
         }
     }
 
-    /// Requests answered so far.
+    /// Returns the number of requests completed so far.
     pub fn answered(&self) -> usize {
         self.answered.load(Ordering::Relaxed)
     }
@@ -134,7 +135,7 @@ async fn call(
     answered: Arc<AtomicUsize>,
 ) -> Vec<Asked> {
     let mut asks = Vec::new();
-    // Clients begin at different places, so that at any moment every kind is on its way.
+    // Clients start at different offsets, so that every kind of request is in flight at any time.
     for number in client.. {
         let ask = ask(&subject, client, number);
         let key =
@@ -164,7 +165,7 @@ async fn call(
     asks
 }
 
-/// One request after the other, reads and writes by turns.
+/// Builds a client's request with this sequence number. Reads and writes alternate.
 fn ask(subject: &Subject, client: usize, number: usize) -> Ask {
     let Subject {
         plan, node, body, ..
@@ -237,15 +238,15 @@ fn ask(subject: &Subject, client: usize, number: usize) -> Ask {
 }
 
 impl Asks {
-    /// Judges what was asked from before `lost` to after `restored`, and prints it as a table.
-    /// `tokens`: the names of all that exist in the end.
+    /// Checks the calls that overlapped the outage from `lost` to `restored`, and prints them as a
+    /// table. `tokens` holds the names of all tokens that exist at the end.
     pub fn judge(&self, lost: Instant, restored: Instant, tokens: &BTreeSet<String>) {
         let meanwhile = |asked: &&Asked| asked.end > lost && asked.start < restored;
         let meanwhile: Vec<&Asked> = self.0.iter().filter(meanwhile).collect();
         let mut bad = Vec::new();
         let mut table: BTreeMap<String, usize> = BTreeMap::new();
         for asked in &meanwhile {
-            // What was on its way at either end may have met a quorum.
+            // A request in flight at either end of the outage may have reached a quorum.
             let met_quorum = asked.start < lost || asked.end > restored;
             if let Err(why) = asked.verdict(met_quorum, asked.waited(lost, restored)) {
                 bad.push(format!("{why}: {asked:?}"));
@@ -253,7 +254,8 @@ impl Asks {
             *table.entry(asked.row()).or_default() += 1;
         }
         bad.extend(self.0.iter().filter_map(|asked| asked.lied(tokens)));
-        // Chance decides how many; requests last a few milliseconds with a quorum.
+        // This count varies, because a request takes only a few milliseconds while there is a
+        // quorum.
         let in_flight = meanwhile.iter().filter(|asked| asked.start < lost).count();
         let slowest = meanwhile.iter().map(|asked| asked.took()).max();
         println!(
@@ -284,8 +286,8 @@ impl Asked {
         Some((answer.status.as_u16(), code.unwrap_or_default()))
     }
 
-    /// How long it waited as far as that is bounded: all the time, but what may take long with a quorum
-    /// only while there was none.
+    /// Returns the part of the latency that must be bounded. For `Kind::Long` that is only the time
+    /// without a quorum.
     fn waited(&self, lost: Instant, restored: Instant) -> Duration {
         match self.ask.kind {
             Kind::Long => self.end.min(restored) - self.start.max(lost),
@@ -308,7 +310,8 @@ impl Asked {
         }
     }
 
-    /// A token that was certainly not made exists, or one that was made does not.
+    /// Reports a response that contradicts the final state: a rejected token exists, or a created
+    /// one does not.
     fn lied(&self, tokens: &BTreeSet<String>) -> Option<String> {
         let name = self.ask.makes.as_ref()?;
         let exists = tokens.contains(name);

@@ -1,5 +1,6 @@
-//! What a host's own file has to say to a roll: a check keeps a release from the next node, one without an answer holds the
-//! roll up, and hooks hear of each node that leaves the balancer and comes back.
+//! Tests the checks and hooks in a host's configuration. A failing check rolls the release back, a
+//! check without a result blocks the roll, and hooks run when a node is drained and when it returns
+//! to rotation.
 
 use std::fs;
 use std::path::Path;
@@ -13,17 +14,18 @@ use crate::signed::{summary, versions};
 use crate::stage::{self, HASTE, PATIENCE, typed};
 use crate::support::wait::wait_for;
 
-/// `cluster_directory/heard`, a line for each.
+/// A hook that appends one line per call to the file `heard` in the cluster's directory.
 const HOOK: &str = r#"["/bin/sh", "-c", "echo $NODE WHAT >> DIRECTORY/heard"]"#;
 
-/// Longer than the soak and the grace together, after which a no would have taken the node back.
+/// Longer than the soak plus the health grace period, after which a failing check would have rolled
+/// the node back.
 const HELD_MS: u64 = 6_000;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn checks_take_a_release_back_or_hold_it_up_and_hooks_hear_of_each_node() {
     let mut cluster = stage::cluster().await;
     let directory = cluster.directory().display().to_string();
-    // The origin plays Prometheus, with a file as its answer.
+    // The origin stands in for Prometheus by serving a file as the query response.
     let origin = cluster.origin.as_ref().unwrap();
     let (prometheus, answer) = (origin.url(""), origin.path("api/v1/query"));
     let hook = |what| HOOK.replace("WHAT", what).replace("DIRECTORY", &directory);
@@ -80,6 +82,7 @@ async fn checks_take_a_release_back_or_hold_it_up_and_hooks_hear_of_each_node() 
     );
 }
 
+/// Writes a Prometheus query response with these sample values.
 fn answers(file: &Path, values: &[&str]) {
     let rows = values
         .iter()
@@ -115,7 +118,8 @@ async fn roll(cluster: &Cluster, version: &str, flags: &[&str]) -> Output {
     .await
 }
 
-/// The first node keeps the release, no other gets it, and people are told why.
+/// Asserts that only the first node runs the release, and that the summary reports why the roll is
+/// blocked.
 async fn is_held_up(cluster: &Cluster) {
     let held = wait_for(PATIENCE, "a node waits for an answer", async || {
         let summary = summary(cluster).await;

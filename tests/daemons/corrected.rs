@@ -1,4 +1,5 @@
-//! A roll is saved while it runs, by what a person types.
+//! Tests the commands that correct a plan: `plan edit`, `plan supersede`, and cutover and rollback
+//! by scope name.
 
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use crate::rolls::all_run;
 use crate::stage::{self, HASTE, PATIENCE, told, typed};
 use crate::support::wait::wait_until;
 
-/// Exit code, and all that was printed.
+/// Runs the CLI on n2, and returns the exit code and all output.
 async fn said(cluster: &Cluster, arguments: &[&str]) -> (i32, String) {
     let done = typed(cluster, "n2", arguments).await;
     let text = String::from_utf8([done.stdout, done.stderr].concat()).unwrap();
@@ -17,7 +18,8 @@ async fn said(cluster: &Cluster, arguments: &[&str]) -> (i32, String) {
     (done.status.code().unwrap(), text)
 }
 
-/// The web server takes connections and never answers. First a slip of the finger, then the mirror.
+/// The origin accepts connections but never responds, so the plan's URL is edited, first with a
+/// typo and then to a mirror.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_release_that_hangs_is_fetched_from_a_mirror_by_the_same_plan() {
     let cluster = stage::cluster().await;
@@ -44,7 +46,7 @@ async fn a_release_that_hangs_is_fetched_from_a_mirror_by_the_same_plan() {
     assert!(code == 3 && text.contains("404"), "{text}");
     let (code, text) = said(&cluster, &["plan", "edit", "--url", &origin.url("mirror")]).await;
     assert_eq!(code, 0, "{text}");
-    // The hosts would give the first place up by themselves after fifteen seconds.
+    // The timeout must be under 15 s, after which the hosts would abandon the first URL anyway.
     let is_taken = async || {
         let shown = cluster.api.get("/plans/p-1", PATIENCE).await.unwrap();
         shown["plan"]["node_statuses"]["n1"] != "Staging"
@@ -60,7 +62,7 @@ async fn a_release_that_hangs_is_fetched_from_a_mirror_by_the_same_plan() {
     );
 }
 
-/// A scope's verbs find its plan, and touch no other node.
+/// The `scope` subcommands find the scope's plan, and affect no node outside the scope.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_scope_is_cut_over_and_taken_back_by_its_name() {
     let cluster = stage::cluster().await;
@@ -103,7 +105,7 @@ async fn a_scope_is_cut_over_and_taken_back_by_its_name() {
     assert!(text.contains("n2 → n1, n2"), "{text}");
 }
 
-/// It was for one node, and in haste; so is the one that takes its place.
+/// The new plan keeps the single node and the short deadlines of the plan that it replaces.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_plan_that_is_superseded_hands_on_its_nodes_and_times() {
     let cluster = stage::cluster().await;

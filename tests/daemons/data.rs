@@ -1,4 +1,5 @@
-//! Releases that change the form of the data, which no older program can read: the way back leads to the old data too.
+//! Tests rollbacks of releases that change the data format. The old binary cannot read the new
+//! format, so a rollback must also restore the old data.
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;
@@ -15,6 +16,7 @@ use crate::support::wait::wait_for;
 
 const COPIED: &[&str] = &["--back-up-data"];
 
+/// Publishes a release that changes the data format, and returns its URL.
 async fn offered(cluster: &Cluster, version: &str) -> (String, Release) {
     let origin = cluster.origin.as_ref().unwrap();
     let recipe = Recipe::faulty(version, "changes-format");
@@ -57,13 +59,16 @@ async fn has(cluster: &Cluster, host: usize, key: &str) -> bool {
     answer.unwrap().status == 200
 }
 
+/// With `--back-up-data`, both automatic and manual rollbacks restore the copy of the data
+/// directory.
 #[tokio::test(flavor = "multi_thread")]
 async fn data_go_back_with_the_program_that_wrote_them() {
     let cluster = stage::cluster().await;
     let observer = stage::observe(&cluster).await;
     write(&cluster, "before").await;
 
-    // It says another version than it was rolled as: no client gets to it, and each node goes back by itself.
+    // The binary reports a different version than the plan expects, so it never serves clients and
+    // is rolled back automatically.
     let (url, release) = offered(&cluster, "1.1.0").await;
     let refused = roll(&cluster, "1.0.5", &url, &release.sha256, COPIED).await;
     assert_eq!(refused.status.code(), Some(11), "{refused:?}");
@@ -78,7 +83,11 @@ async fn data_go_back_with_the_program_that_wrote_them() {
     let status = typed(&cluster, "n1", &["status", "-o", "json"]).await;
     let summary: Summary = serde_json::from_slice(&status.stdout).unwrap();
     let written = summary.newest_update.unwrap().gives_up_writes_on;
-    assert_eq!(written.len(), 3, "whoever goes back is told: {written:?}");
+    assert_eq!(
+        written.len(),
+        3,
+        "the summary must list the nodes that would lose writes: {written:?}"
+    );
     let back = typed(&cluster, "n1", &["--yes", "rollback"]).await;
     assert!(back.status.success(), "{back:?}");
     for host in 0..3 {
@@ -91,6 +100,8 @@ async fn data_go_back_with_the_program_that_wrote_them() {
     }
 }
 
+/// Sets every host's restore hook to `script`, which runs in the database directory with the
+/// install path as `$1`.
 fn restores_by(cluster: &Cluster, script: &str) {
     for host in &cluster.hosts {
         let text = std::fs::read_to_string(host.config_path()).unwrap();
@@ -110,6 +121,8 @@ fn restores_by(cluster: &Cluster, script: &str) {
     }
 }
 
+/// Runs `rollback --restore` without a restore hook, then with one that fails, then with one that
+/// works.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_databases_backups_lead_back_from_an_irreversible_release() {
     let cluster = stage::cluster().await;
@@ -146,10 +159,11 @@ async fn the_databases_backups_lead_back_from_an_irreversible_release() {
     }
     assert_eq!(
         serving, 2,
-        "nothing starts on half a restore, and no other node follows"
+        "a failed restore must keep its node down and stop the rollback"
     );
 
-    // As after a restore that ended well, on which the database then did not start.
+    // Make the binary executable, as it is after a successful restore on which the database then
+    // failed to start.
     for host in &cluster.hosts {
         std::fs::set_permissions(host.install_path(), Permissions::from_mode(0o755)).unwrap();
     }

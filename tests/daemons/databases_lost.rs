@@ -1,5 +1,5 @@
-//! All daemons live, and two of three databases die again and again: that is a loss of quorum too, when it
-//! lasts longer than the grace, and nothing when it does not.
+//! Tests a roll during which two of three databases crash repeatedly while all daemons stay up.
+//! This counts as a loss of quorum only if it outlasts the grace period.
 
 use std::collections::BTreeSet;
 use std::future::ready;
@@ -14,7 +14,8 @@ use crate::rolls::{Roll, Stand, all_run};
 use crate::stage::{self, PATIENCE};
 use crate::support::wait::wait_until;
 
-/// Their supervisor parents start them again half a second and a second later.
+/// Kills per database in the short outage. The supervisor restarts it after 0.5 s and then after 1
+/// s.
 const SHORT_DEATHS: usize = 2;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -77,7 +78,10 @@ async fn two_databases_down_for_shorter_than_the_grace_change_nothing() {
     })
     .await;
     let (down, _) = observer.record().down_together_max(struck_ms, u64::MAX);
-    assert_eq!(down, 2, "both were to be down together, and nobody else");
+    assert_eq!(
+        down, 2,
+        "exactly two databases must have been down at the same time"
+    );
     assert_eq!(roll.end().await, "Completed", "{:?}", roll.losses());
     assert_eq!(roll.losses(), Vec::<String>::new());
     all_run(&cluster, &observer, &roll.new).await;
@@ -87,7 +91,7 @@ fn life(observer: &Observer, name: &str) -> Option<Life> {
     Some(observer.record().running(name)?.life)
 }
 
-/// Kills each database's present process, once.
+/// Kills each named database's current process, unless it is already in `killed`.
 fn kill_new(observer: &Observer, names: &[String], killed: &mut BTreeSet<Life>) {
     for life in names.iter().filter_map(|name| life(observer, name)) {
         if killed.insert(life) {
@@ -96,7 +100,7 @@ fn kill_new(observer: &Observer, names: &[String], killed: &mut BTreeSet<Life>) 
     }
 }
 
-/// The plan took back the two nodes that it had updated, and had nothing to rolls back on the third.
+/// Asserts that the plan rolled back the two nodes that it had updated, and not the third.
 fn back_by_plan(roll: &Roll, stand: &Stand) {
     let back: BTreeSet<&str> = roll
         .facts()

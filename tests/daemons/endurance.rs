@@ -1,5 +1,5 @@
-//! A host after a hundred rolls: nothing that it holds on disk and in memory grows, where somebody exports the journal now
-//! and then.
+//! Tests that a host's disk and memory use stay flat over a hundred rolls, provided that the
+//! journal is exported and pruned regularly.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,23 +13,25 @@ use serde_json::json;
 use crate::stage::{self, PATIENCE, told, typed};
 use crate::support::wait::wait_for;
 
-/// Unless the environment's `ROLLS` says another number.
+/// Default number of rolls. The environment variable `ROLLS` overrides it.
 const ROLLS: usize = 100;
-/// Every third roll brings a release that nobody has seen yet; the others go forth and back.
+/// Every third roll uses a new release. The others alternate between two known releases.
 const NEW_EVERY: usize = 3;
 const MIB: u64 = 1 << 20;
-/// The newest four of those that ran, two that were staged, and of both kinds the three that the ledger names.
+/// A host keeps the four newest binaries that ran, two staged ones, and three of each kind that its
+/// ledger refers to.
 const BINARIES_MAX: usize = 12;
 
 fn on_disk(path: &Path) -> u64 {
     let Ok(entries) = fs::read_dir(path) else {
-        // A file, or one that was removed meanwhile.
+        // The path is a file, or has just been removed.
         return fs::symlink_metadata(path).map_or(0, |file| file.len());
     };
     entries.flatten().map(|entry| on_disk(&entry.path())).sum()
 }
 
-/// Without the program's own pages, of which more are read in with everything that it does for the first time.
+/// Returns the process's anonymous resident memory in bytes. The binary's own pages are excluded
+/// because they grow whenever code runs for the first time.
 fn resident(pid: u32) -> u64 {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
     let line = status
@@ -44,7 +46,7 @@ fn resident(pid: u32) -> u64 {
     kib * 1024
 }
 
-/// The most that any host holds: on disk but for binaries, and its daemon in memory.
+/// Returns the highest disk use (excluding binaries) and the highest daemon memory use of any host.
 fn held(cluster: &Cluster) -> (u64, u64) {
     let hosts = || cluster.hosts.iter();
     let records = ["raft", "ledger", "supervisor", "trust"];
@@ -56,7 +58,7 @@ fn held(cluster: &Cluster) -> (u64, u64) {
     (disk.max().unwrap(), memory.max().unwrap())
 }
 
-/// What an operator's nightly job types.
+/// Exports, verifies and prunes the journal, as an operator's nightly job would.
 async fn export(cluster: &Cluster, file: &Path) {
     told(cluster, "n1", &["snapshot", "propose"]).await;
     let journal = typed(cluster, "n2", &["journal", "export"]).await;
@@ -66,7 +68,7 @@ async fn export(cluster: &Cluster, file: &Path) {
     told(cluster, "n1", &["journal", "prune", &file, "--keep", "0s"]).await;
 }
 
-/// The most that any host has.
+/// Returns the largest number of binaries stored on any host.
 fn binaries(cluster: &Cluster) -> usize {
     let count = |path: PathBuf| fs::read_dir(path).map_or(0, Iterator::count);
     let hosts = cluster.hosts.iter().map(|host| {
@@ -127,12 +129,12 @@ async fn rolls_for_ever_leave_disk_and_memory_flat() {
     let (early, late) = seen.split_at(seen.len() / 2);
     let disk = |seen: &[(u64, u64)]| seen.iter().map(|(disk, _)| *disk).max().unwrap();
     let memory = |seen: &[(u64, u64)]| seen.iter().map(|(_, memory)| *memory).max().unwrap();
-    // Both rise until what they keep is complete: fifty plans, and what RocksDB writes before it compacts.
+    // Both grow at first, until fifty plans are retained and RocksDB starts compacting.
     if rolls >= ROLLS {
         assert!(disk(late) <= disk(early) * 5 / 4, "disk: {seen:?}");
         assert!(memory(late) <= memory(early) * 5 / 4, "memory: {seen:?}");
     }
-    // Old ones go once a minute.
+    // Old binaries are deleted once a minute.
     wait_for(3 * PATIENCE, "old binaries go", async || {
         (binaries(&cluster) <= BINARIES_MAX).then_some(())
     })

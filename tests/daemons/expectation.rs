@@ -1,19 +1,20 @@
-//! What must come of each cell of the crash matrix, written before it is run. The cells themselves come
-//! from the enum of steps, so that a new step has cells at once.
+//! The cells of the crash matrix and the expected result of each. A cell combines a Raft role, an
+//! update step and the process to kill. Cells are generated from `Step::OF_ROLL`, so a new step is
+//! covered automatically.
 
 use std::fmt;
 use std::ops::RangeInclusive;
 
 use aegis_updates::plans::progress::Step;
 
-/// Whose host is hit: the node that is updated is a follower's, or that of the daemon that led.
+/// The Raft role of the daemon on the host that is updated and crashed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
     Follower,
     Leader,
 }
 
-/// What is killed with -9 when the journal says that the step was entered.
+/// What is killed with SIGKILL when the journal records that the step was entered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Victim {
     Daemon,
@@ -28,7 +29,8 @@ pub struct Cell {
     pub victim: Victim,
 }
 
-/// How the cell must end: the plan's status, and how often the node's database was started.
+/// The expected result of a cell: the plan's final status, and how often the node's database is
+/// started.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Expectation {
     pub status: &'static str,
@@ -38,14 +40,15 @@ pub struct Expectation {
 const ROLES: [Role; 2] = [Role::Follower, Role::Leader];
 const VICTIMS: [Victim; 3] = [Victim::Daemon, Victim::Database, Victim::Both];
 
-/// Every cell.
+/// Returns every cell of the matrix.
 pub fn cells() -> impl Iterator<Item = Cell> {
     let of_role = |role| Step::OF_ROLL.into_iter().map(move |step| (role, step));
     let pairs = ROLES.into_iter().flat_map(of_role);
     pairs.flat_map(|(role, step)| VICTIMS.map(|victim| Cell { role, step, victim }))
 }
 
-/// Twelve that between them meet every step, both roles, and every victim four times: the ordinary run.
+/// Returns the twelve cells of a default run. They cover every step, both roles, and each victim
+/// four times.
 pub fn fixed() -> Vec<Cell> {
     let cell = |role, step, victim| Cell { role, step, victim };
     use Role::{Follower, Leader};
@@ -67,16 +70,16 @@ pub fn fixed() -> Vec<Cell> {
 }
 
 impl Cell {
-    /// A daemon's death costs its database nothing. A database's death costs one start by its supervisor
-    /// parent, unless it hits the very process that the plan is about to stop.
+    /// Killing a daemon causes no extra database start. Killing the database causes one extra start
+    /// by its supervisor, unless the plan was about to stop that process anyway.
     pub fn expectation(self) -> Expectation {
         let starts = match (self.victim, self.step) {
             (Victim::Daemon, _) => 1..=1,
             (Victim::Database | Victim::Both, step) => match step {
-                // A node that is down is taken first, and a database that is down has nothing to drain: the
-                // next start may be the plan's own, before the supervisor's pause is over. And the fact
-                // travels while the host goes on: the blow may fall on the old process before or during its
-                // stop, or on the new one.
+                // A node that is down is updated first and has nothing to drain, so the plan may
+                // start it before the supervisor's restart delay ends. The host also keeps working
+                // while the fact reaches the test, so the kill may hit the old process before or
+                // during its stop, or the new process.
                 Step::Staging
                 | Step::Draining
                 | Step::Drained

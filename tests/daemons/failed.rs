@@ -1,8 +1,10 @@
-//! The second document's runbook for a failed rollout: it says in what class it failed (SPEC §9), goes back by itself or
-//! when a person agrees, and leaves its scope on the old release with nothing under way.
+//! Tests each failure class by following the runbook for a failed rollout. The plan reports the
+//! class, rolls back automatically or on an operator's command, and leaves its scope idle on the
+//! old release.
 //!
-//! `quorum_lost` is met in `quorum_loss`, `release_revoked` in `signed`. No rollout ends with `partition_required`: it is the
-//! class of a node that is cut off during a hard fork, as in `cutover`.
+//! `quorum_lost` is covered in `quorum_loss`, and `release_revoked` in `signed_releases`. No
+//! rollout ends with `partition_required`, which is the class of a node that is partitioned during
+//! a hard fork (see `cutover`).
 
 use std::fs;
 use std::path::PathBuf;
@@ -28,24 +30,25 @@ use crate::rounds::ground::TIMINGS;
 use crate::stage::{self, PATIENCE, standing, told};
 use crate::support::wait::wait_until;
 
-/// In every URL of the adapter, some of which fail.
+/// Embedded in the adapter's URLs, some of which fail. It must never be leaked.
 const PASSWORD: &str = "correct-horse-battery-staple";
-/// Files at the origin that stand for the database's own routes.
+/// Files at the origin that stand in for the database's endpoints.
 const ROUTES: [&str; 3] = ["drain", "flush", "undrain"];
 
+/// How a test case makes its plan fail.
 #[derive(Debug, Clone, Copy)]
 enum Cause {
     /// A fault of the reference node.
     Release(&'static str),
-    /// This route of the database answers 404.
+    /// This endpoint of the database returns 404.
     Route(&'static str),
     OtherBytes,
     NoRoom,
-    /// The new file beside the installed one is removed while the node drains.
+    /// The new binary next to the installed one is deleted while the node drains.
     FileRemoved,
-    /// Where a database is to run from now on is gone when it starts.
+    /// The configured working directory is missing when the database starts.
     NoWorkingDirectory,
-    /// Nothing is wrong, but a person does not like the first node.
+    /// Nothing fails, but an operator rejects the canary node.
     Canary,
 }
 
@@ -109,7 +112,7 @@ async fn prepared() -> Cluster {
     cluster
 }
 
-/// What is wrong, until this is dropped.
+/// An injected fault. Dropping it removes the fault.
 enum Harm {
     None,
     MovedAside(PathBuf),
@@ -128,7 +131,8 @@ impl Drop for Harm {
     }
 }
 
-/// A plan's body, and the harm that makes it fail. `None`: this machine cannot do that harm.
+/// Returns a plan's request body and the fault that makes the plan fail, or `None` if this machine
+/// cannot inject that fault.
 async fn spoiled(
     cluster: &Cluster,
     version: &str,
@@ -142,7 +146,7 @@ async fn spoiled(
     let (release, url) = cluster.publish(&recipe, version).await.unwrap();
     let mut body = acts::body(cluster, &release, &url, then);
     let deadlines = &mut body["strategy"]["deadlines"];
-    // No balancer is there to be waited for.
+    // There is no balancer to wait for.
     for wait in ["drain_grace", "ready_settle", "soak"] {
         deadlines[wait] = json!("100ms");
     }
@@ -196,8 +200,8 @@ async fn a_failed_rollout_names_its_class_and_goes_back_by_itself_or_when_a_pers
         };
         if then == Pause {
             let waits = async || shown().await["status"] == "Paused";
-            wait_until(PATIENCE, "it waits for a person", waits).await;
-            // The runbook looks at the class before it acts.
+            wait_until(PATIENCE, "the plan is paused", waits).await;
+            // The runbook checks the failure class before it acts.
             let failure = standing(&cluster, "all").await.failure;
             assert_eq!(
                 failure,
@@ -220,7 +224,8 @@ async fn a_failed_rollout_names_its_class_and_goes_back_by_itself_or_when_a_pers
     assert_eq!(i23::check(&tape), Vec::<String>::new());
 }
 
-/// One host is gone before it is drained. The others wait for it as long as a permit may take, and stop nothing.
+/// One daemon is killed before its node is drained, so the other hosts wait until the permit times
+/// out and stop no database.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_hard_fork_that_waits_in_vain_for_a_host_fails_as_unreachable() {
     let mut cluster = stage::cluster_on(TIMINGS, &Recipe::sound("1.0.0")).await;
@@ -231,7 +236,7 @@ async fn a_hard_fork_that_waits_in_vain_for_a_host_fails_as_unreachable() {
     let mut body = acts::body(&cluster, &release, &url, RollbackAll);
     body["strategy"]["hard_fork"] = json!(true);
     let deadlines = &mut body["strategy"]["deadlines"];
-    // The first is the time in which n2 must be killed.
+    // n2 must be killed within the drain grace period.
     (deadlines["drain_grace"], deadlines["drain"]) = (json!("6s"), json!("3s"));
     deadlines["in_flight"] = json!("abort");
     let from_ms = cluster.tools.clock.now_ms();

@@ -1,5 +1,5 @@
-//! The members lose their quorum while a node is drained and not begun past the boundary: its own host puts
-//! it back, and its database is never stopped.
+//! Tests a loss of quorum while a node is drained but has no restart permit yet. Its host returns
+//! it to rotation and never stops its database.
 
 use aegis_updates::base::duration::Millis;
 use aegis_updates::base::limits::PERMIT_WAIT;
@@ -13,7 +13,8 @@ use crate::quorum_loss::{Fate, bring_back, says, take_away};
 use crate::rolls::{NAMES, Roll, all_run};
 use crate::stage::{self, PATIENCE};
 
-/// The loss must come before the restart permit, however late the journal is read on a busy machine.
+/// Long enough that the quorum is lost before the restart permit, even if a busy machine reads the
+/// journal late.
 const DRAIN_GRACE: Millis = Millis(6_000);
 
 #[tokio::test(flavor = "multi_thread")]
@@ -42,7 +43,8 @@ async fn a_drained_node_is_put_back_by_its_own_host() {
     assert_eq!(lives(), before, "a database was restarted");
     bring_back(&mut cluster, &others, Fate::Frozen).await;
 
-    // It took longer than the grace: the one that was updated goes back, the one in hand never left.
+    // The outage outlasted the grace period, so the updated node is rolled back. The drained node
+    // was never changed.
     assert_eq!(
         roll.end().await,
         "RolledBack",

@@ -1,5 +1,5 @@
-//! What stands before a roll, by what is typed: an owner's yes from a program outside, the databases' own backups, and a
-//! point of no return.
+//! Tests safeguards of a roll through the CLI: approval by an external program, database backups,
+//! and the point of no return of an irreversible release.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -12,7 +12,7 @@ use crate::agreed::Person;
 use crate::signed::{summary, versions};
 use crate::stage::{self, HASTE, PATIENCE, told, typed};
 
-/// All that it printed, in one line.
+/// Runs a command line on n1, asserts its exit code, and returns all output joined into one line.
 async fn ends(cluster: &Cluster, code: i32, line: &str) -> String {
     let words: Vec<&str> = line
         .split(' ')
@@ -24,7 +24,7 @@ async fn ends(cluster: &Cluster, code: i32, line: &str) -> String {
     said.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
-/// As `roll` takes it.
+/// Publishes a release, and returns the `roll` arguments that select it.
 async fn published(cluster: &Cluster, version: &str, fault: &str) -> String {
     let published = cluster
         .publish(&Recipe::faulty(version, fault), version)
@@ -37,7 +37,8 @@ async fn published(cluster: &Cluster, version: &str, fault: &str) -> String {
     )
 }
 
-/// The preview once refused every roll of a cluster in which a scope had approvers.
+/// Runs `examples/approver.py`, which approves only the tested release, and checks that a dry run
+/// works in a scope with approvers.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_program_follows_the_journal_and_approves_for_its_scope() {
     for program in ["python3", "openssl"] {
@@ -91,10 +92,12 @@ async fn a_program_follows_the_journal_and_approves_for_its_scope() {
     let said = ends(&cluster, 0, "scope partitions payments").await;
     assert!(
         said.contains("during p-2"),
-        "not the one that waits: {said}"
+        "must report on p-2, not on the pending plan: {said}"
     );
 }
 
+/// An irreversible roll pauses until every database backup succeeds, then fails past its point of
+/// no return and is superseded by a fixed release.
 #[tokio::test(flavor = "multi_thread")]
 async fn backups_come_first_and_past_the_point_of_no_return_a_newer_release_helps() {
     let cluster = stage::cluster().await;
@@ -144,7 +147,7 @@ async fn backups_come_first_and_past_the_point_of_no_return_a_newer_release_help
     let said = ends(&cluster, 3, "rollback").await;
     assert!(said.contains("past its point of no return"), "{said}");
 
-    // The mended release is cancelled after two nodes, and continued.
+    // The roll of the fixed release is cancelled after two nodes, and then continued.
     let good = published(&cluster, "1.1.1", "none").await;
     let mistyped = good.replace("/1.1.1", "/nope");
     let said = ends(&cluster, 3, &format!("roll {mistyped} --instead")).await;

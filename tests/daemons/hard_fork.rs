@@ -1,4 +1,5 @@
-//! A release that must never meet the one before: all databases stop before the first one starts it.
+//! Tests hard forks: releases that must never run alongside the previous one, so all databases stop
+//! before any starts the new binary.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,10 +17,11 @@ use crate::support::http::request;
 use crate::support::release::reference_node;
 use crate::support::wait::wait_until;
 
-/// Far shorter than any of them lives.
+/// Much shorter than the lifetime of any database process.
 const LAP: Duration = Duration::from_millis(10);
 
-/// The versions that answered a client within one lap, each set once.
+/// Polls all databases until stopped, and returns each distinct set of versions that responded
+/// within one pass.
 async fn met(addresses: Vec<String>, stop: CancellationToken) -> BTreeSet<BTreeSet<String>> {
     let mut met = BTreeSet::new();
     while !stop.is_cancelled() {
@@ -73,7 +75,7 @@ async fn old_and_new_never_run_at_once() {
     let rolled = roll(&cluster, Recipe::sound("1.1.0"), &[]).await;
     assert!(rolled.status.success(), "{rolled:?}");
 
-    // One of them never gets healthy: all go back, and they do not meet either.
+    // n2 never becomes healthy, so all nodes roll back. The versions must not overlap then either.
     let bad = Recipe {
         only_nodes: vec!["n2".to_owned()],
         ..Recipe::faulty("1.2.0", "never-healthy")
@@ -89,7 +91,7 @@ async fn old_and_new_never_run_at_once() {
     assert!(met.len() >= 3, "{met:?}");
 }
 
-/// Everything on the host is killed, and its daemon starts again.
+/// Simulates a reboot by killing every process of the host and restarting its daemon.
 pub async fn reboot(cluster: &mut Cluster, name: &str) {
     let host = cluster.host_mut(name).unwrap();
     host.kill().await.unwrap();
@@ -98,7 +100,8 @@ pub async fn reboot(cluster: &mut Cluster, name: &str) {
     cluster.answers(name).await.unwrap();
 }
 
-/// The old database of n1 is frozen, so its stop takes as long as this test likes. Meanwhile n2 has swapped, and reboots.
+/// Freezes n1's old database so that it cannot stop, and meanwhile reboots n2, which has already
+/// swapped its binary.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_host_that_reboots_after_its_swap_waits_for_the_last_old_database() {
     let mut cluster = stage::cluster().await;
@@ -123,7 +126,7 @@ async fn a_host_that_reboots_after_its_swap_waits_for_the_last_old_database() {
     let is_down = async || request("GET", &address, "/health", None).await.is_err();
     wait_until(PATIENCE, "n2 has stopped", is_down).await;
     reboot(&mut cluster, "n2").await;
-    // As systemd or PM2 would.
+    // Try to start the binary, as systemd or PM2 would.
     let started = std::process::Command::new(cluster.hosts[1].install_path())
         .arg("--help")
         .output();

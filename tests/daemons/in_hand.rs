@@ -1,4 +1,5 @@
-//! A program that nobody published: sent from an operator's machine, and rolled by its version from any member.
+//! Tests rolling an unpublished binary. An operator uploads it to one member, and can then roll it
+//! by version from any member.
 
 use aegis_updates_testbed::releases::Recipe;
 
@@ -16,7 +17,8 @@ async fn a_file_in_hand_is_rolled_without_any_origin() {
     let file = minted.display().to_string();
     let roll = [&["--yes", "roll", "1.1.0", "--file", &file], &HASTE[..]].concat();
 
-    // This cluster takes releases from its origin alone. What is printed allows more, when typed.
+    // The cluster accepts releases only from its origin. The error suggests a command that also
+    // allows uploads.
     let refused = typed(&cluster, "n2", &roll).await;
     let said = String::from_utf8_lossy(&refused.stderr).into_owned();
     let command = said.split('`').find(|part| part.contains("--url-allow"));

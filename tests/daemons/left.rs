@@ -1,10 +1,11 @@
-//! A host that is handed back.
+//! Tests `node leave`, which removes the files of aegis-updates from a host and leaves its database
+//! running.
 
 use std::path::Path;
 
 use crate::stage;
 
-/// What of the updater's lies beside the database.
+/// Lists the files of aegis-updates in the database's install directory.
 fn traces(directory: &Path) -> Vec<String> {
     let entries = std::fs::read_dir(directory).unwrap();
     let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());

@@ -1,5 +1,5 @@
-//! What an operator does to hosts without a new release: a node is drained for work on its host, and the databases restart
-//! with other settings.
+//! Tests operations that involve no new release: draining a node for host maintenance, and
+//! restarting the databases with new settings.
 
 use std::fs;
 use std::io::Write as _;
@@ -15,7 +15,7 @@ use crate::stage::{self, HASTE, PATIENCE, kill, told, typed};
 use crate::support::http::request;
 use crate::support::wait::{wait_for, wait_until};
 
-/// The process of a host's database, with all that it was started with.
+/// Returns the PID of a host's database, and its command line and environment as one string.
 pub fn database(cluster: &Cluster, on: &str) -> Option<(u32, String)> {
     let host = cluster.host(on).unwrap();
     let started_with = |pid: u32| {
@@ -34,6 +34,8 @@ async fn is_ready(cluster: &Cluster, on: &str) -> bool {
     answer.is_ok_and(|answer| answer.status == 200)
 }
 
+/// Drains n2 and reboots it, then checks `status`, `cluster can-stop`, `node undrain` and `node
+/// logs`.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_drained_node_stays_away_whatever_is_done_to_its_host() {
     let mut cluster = stage::cluster().await;
@@ -43,7 +45,7 @@ async fn a_drained_node_stays_away_whatever_is_done_to_its_host() {
     assert!(drained.status.success(), "{drained:?}");
     assert!(!is_ready(&cluster, "n2").await);
 
-    // As a reboot does it: all of the host ends, and comes back.
+    // Simulate a reboot: kill the daemon and the database, then restart the daemon.
     let (before, _) = database(&cluster, "n2").unwrap();
     cluster.host_mut("n2").unwrap().kill().await.unwrap();
     kill(before);
@@ -75,14 +77,15 @@ async fn a_drained_node_stays_away_whatever_is_done_to_its_host() {
     let lines = String::from_utf8_lossy(&logs.stdout);
     assert!(lines.contains("only n2 wrote  [2J this"), "{logs:?}");
 
-    // As a package does it. The daemon that is stopped may lead.
+    // Stop the daemon as a package upgrade does. It may be the leader.
     cluster.host_mut("n2").unwrap().stop().await.unwrap();
     let waiting = must_wait(&cluster, "n3").await;
     cluster.start_daemon("n2").unwrap();
     may_go(waiting).await;
 }
 
-/// `can-stop` says no, and the same with `--wait` has said why it waits.
+/// Waits until `can-stop` fails for the node, then starts `can-stop --wait` and returns it once it
+/// has reported that it is waiting.
 async fn must_wait(cluster: &Cluster, node: &str) -> Child {
     let asks = ["cluster", "can-stop", node];
     wait_until(PATIENCE, "it says no", async || {
@@ -98,14 +101,14 @@ async fn must_wait(cluster: &Cluster, node: &str) -> Child {
     waiting
 }
 
-/// After its no, it ends with yes.
+/// Asserts that the waiting `can-stop --wait` process exits successfully.
 async fn may_go(waiting: Child) {
     let ended = timeout(PATIENCE, waiting.wait_with_output()).await;
     let ended = ended.unwrap().unwrap();
     assert!(ended.status.success(), "{ended:?}");
 }
 
-/// Says the same to each host's configuration, and restarts the databases.
+/// Applies `settings` to every host's configuration file, and runs `restart`.
 pub async fn restart(cluster: &Cluster, settings: impl Fn(&str) -> String) -> std::process::Output {
     for host in &cluster.hosts {
         let path = host.config_path();

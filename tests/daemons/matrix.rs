@@ -1,6 +1,8 @@
-//! The crash matrix: at the journal fact that enters a step, daemon, database or both of that host are
-//! killed with -9; the daemon is started again, the database is its supervisor's affair. A cell is
-//! ended by its plan's end, bounded, and never tried again.
+//! The crash matrix. When the journal records that a node entered a step, the test kills that
+//! host's daemon, database or both with SIGKILL. The test restarts the daemon, and the supervisor
+//! restarts the database.
+//!
+//! Each combination (a cell) runs until its plan ends or times out, and is never retried.
 
 use std::time::Duration;
 
@@ -20,7 +22,7 @@ use crate::expectation::{Cell, Role, Victim, cells, fixed};
 use crate::stage::{self, PATIENCE};
 use crate::support::wait::wait_for;
 
-/// From the blow to the plan's end.
+/// Maximum time from the kill to the end of the plan.
 const BOUND: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread")]
@@ -34,7 +36,7 @@ async fn every_cell() {
     run(cells().collect()).await;
 }
 
-/// One cluster after the other cell, as long as every cell leaves it as it must; a new one after a bad one.
+/// Runs the cells in order on one cluster, which is replaced after a cell fails.
 async fn run(cells: Vec<Cell>) {
     let mut table = Vec::new();
     let mut bad = 0;
@@ -65,7 +67,7 @@ async fn run(cells: Vec<Cell>) {
     );
 }
 
-/// What became of one cell, in one line.
+/// Runs one cell, and returns a one-line description of the result.
 async fn play(cluster: &mut Cluster, cell: Cell, version: &str) -> Result<String, String> {
     let expected = cell.expectation();
     let observer = stage::observe(cluster).await;
@@ -111,7 +113,8 @@ async fn play(cluster: &mut Cluster, cell: Cell, version: &str) -> Result<String
     })
 }
 
-/// The node's own database runs the release, and every other was left alone.
+/// Checks that the node runs the release and that no other database was restarted. Returns the
+/// node's number of starts.
 fn judge(
     observer: &Observer,
     node: &str,
@@ -141,7 +144,7 @@ fn judge(
 }
 
 async fn target(cluster: &Cluster, role: Role) -> String {
-    let leader = wait_for(PATIENCE, "somebody leads", async || {
+    let leader = wait_for(PATIENCE, "a leader is elected", async || {
         cluster.leader().await.ok()
     })
     .await;
@@ -155,7 +158,7 @@ async fn target(cluster: &Cluster, role: Role) -> String {
     }
 }
 
-/// A plan for this node alone, executed as soon as every gate is green.
+/// Starts a plan for this node only, as soon as no safety check blocks it.
 async fn start(cluster: &Cluster, release: &Release, url: &str, node: &str) -> PlanId {
     let mut body = acts::body(cluster, release, url, OnNodeFailure::RollbackNode);
     body["nodes"] = json!([node]);
@@ -165,7 +168,7 @@ async fn start(cluster: &Cluster, release: &Release, url: &str, node: &str) -> P
 
 async fn strike(cluster: &mut Cluster, observer: &Observer, node: &str, victim: Victim) {
     if victim != Victim::Daemon {
-        // Between two lives there is none to take.
+        // There is no process to kill while the database is being restarted.
         if let Some(process) = observer.record().running(node) {
             stage::kill(process.life.pid);
         }

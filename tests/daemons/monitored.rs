@@ -1,5 +1,5 @@
-//! What monitoring sees of a roll that goes wrong: a real Prometheus reads all daemons, and every panel of the dashboard
-//! that we ship finds something in it.
+//! Tests the metrics of a failed roll. A real Prometheus scrapes all daemons, and every panel of
+//! the bundled Grafana dashboard must return data.
 
 use std::fs;
 use std::net::TcpListener;
@@ -22,11 +22,11 @@ pub struct Prometheus {
 }
 
 impl Prometheus {
-    /// `None`: this machine has none.
+    /// Starts a Prometheus that scrapes the cluster. Returns `None` if it is not installed.
     pub fn start(cluster: &Cluster) -> Option<Self> {
         let probes = cluster.hosts.iter().map(|host| host.ports.probes.address());
         let targets: Vec<String> = probes.map(|address| format!("\"{address}\"")).collect();
-        // What the origin serves as `numbers` is read as well, from when it is there.
+        // Also scrape the origin's file `numbers`, in which a test can publish its own metrics.
         let origin = cluster.origin.as_ref()?.url("");
         let origin = origin.trim_start_matches("http://").trim_end_matches('/');
         let config = format!(
@@ -49,7 +49,7 @@ impl Prometheus {
         Some(Self { process, address })
     }
 
-    /// How many series this gave at any time until now.
+    /// Returns the number of series that the query matched at any time in the last ten minutes.
     async fn rows(&self, query: &str) -> usize {
         let whenever = format!("last_over_time(({query})[10m:250ms])");
         let whenever: String = url::form_urlencoded::byte_serialize(whenever.as_bytes()).collect();

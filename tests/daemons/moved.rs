@@ -1,4 +1,5 @@
-//! Hosts that get new addresses, one or all of them, and a first host that is lost for good.
+//! Tests membership changes: new addresses, lost, removed and replaced hosts, recovery from a
+//! single survivor, and a restart after a long shutdown.
 
 use std::path::Path;
 
@@ -11,7 +12,8 @@ use crate::rounds::machine::FAKETIME;
 use crate::stage::{self, PATIENCE, told, typed};
 use crate::support::wait::{wait_for, wait_until};
 
-/// Its members' port is another from the next start on, as after a move to another network. Gives the new address.
+/// Gives the host a new peer port from its next start, as if it had moved to another network.
+/// Returns the new address.
 fn moves(host: &mut Host) -> String {
     let before = host.ports.members.address();
     host.ports.members = Port::lease().unwrap();
@@ -22,13 +24,14 @@ fn moves(host: &mut Host) -> String {
     now
 }
 
+/// Creates a join token, which also proves that the cluster accepts writes.
 async fn written(cluster: &Cluster, key: &str) -> Value {
     let (path, body) = ("/cluster/join-tokens", json!({}));
     let written = cluster.api.post(path, &body, key, PATIENCE).await;
     written.unwrap()
 }
 
-/// What the log says of where a member is.
+/// Waits until the cluster state records this peer address for the member.
 async fn is_told_at(cluster: &Cluster, name: &str, address: &str) {
     wait_until(PATIENCE, "the log knows the new address", async || {
         let Ok(seen) = cluster.api.get("/cluster/members", PATIENCE).await else {
@@ -50,12 +53,13 @@ async fn new_address_a_member_that_moved_is_found_and_counts() {
     let address = moves(cluster.host_mut(&moved).unwrap());
     cluster.start_daemon(&moved).unwrap();
     is_told_at(&cluster, &moved, &address).await;
-    // Without the leader's host it is one of two that make the majority.
+    // With the leader down, the majority needs the moved member.
     cluster.host_mut(&leader).unwrap().kill().await.unwrap();
     written(&cluster, "after").await;
 }
 
-/// `all_moved`
+/// After every address changes, running `cluster moved` on one host for each other node restores
+/// the quorum.
 #[tokio::test(flavor = "multi_thread")]
 async fn hosts_that_all_moved_find_each_other_by_one_command_for_each() {
     let mut cluster = stage::cluster().await;
@@ -110,7 +114,7 @@ async fn first_host_gone_without_the_first_host_the_others_admit_a_new_one() {
     votes(&cluster, 3).await;
 }
 
-/// A new host with a database of its own becomes a member.
+/// Creates a host with its own database, and joins it to the cluster.
 async fn joins(cluster: &mut Cluster, name: &str) {
     let root = cluster.directory().to_owned();
     let host = Host::new(&root, name).unwrap();
@@ -122,7 +126,7 @@ async fn joins(cluster: &mut Cluster, name: &str) {
     is_admitted(cluster, name).await;
 }
 
-/// As the README says, on the host itself.
+/// Runs `cluster join` on the host as documented, and starts its daemon.
 async fn is_admitted(cluster: &mut Cluster, name: &str) {
     let host = cluster.host(name).unwrap();
     let (file, config) = (host.directory.join("join-token"), host.config_path());
@@ -154,18 +158,22 @@ async fn removed_host_returns_a_host_that_was_removed_joins_again_with_the_datab
     votes(&cluster, 3).await;
     cluster.answers("n2").await.unwrap();
     assert!(before.is_some());
-    assert_eq!(life(), before, "nobody started another database there");
+    assert_eq!(life(), before, "the database must not have been restarted");
 }
 
 async fn votes(cluster: &Cluster, count: usize) {
-    wait_until(PATIENCE, "so many vote", async || {
-        let seen = cluster.api.get("/cluster", PATIENCE).await;
-        seen.is_ok_and(|seen| seen["voters"].as_array().unwrap().len() == count)
-    })
+    wait_until(
+        PATIENCE,
+        "the cluster has the expected number of voters",
+        async || {
+            let seen = cluster.api.get("/cluster", PATIENCE).await;
+            seen.is_ok_and(|seen| seen["voters"].as_array().unwrap().len() == count)
+        },
+    )
     .await;
 }
 
-/// Two of three hosts burn down. What the program prints is typed, and there is a cluster of three again.
+/// Two of three hosts are lost, so the survivor runs `cluster recover` and two new hosts join it.
 #[tokio::test(flavor = "multi_thread")]
 async fn one_host_that_is_left_goes_on_and_others_join() {
     let mut cluster = stage::cluster().await;
@@ -184,7 +192,7 @@ async fn one_host_that_is_left_goes_on_and_others_join() {
         "--config",
         config.to_str().unwrap(),
     ];
-    // Somebody who was told "NO QUORUM" on a host that had been removed made a second cluster.
+    // Recovery must fail while the other members are up, or it would create a second cluster.
     let refused = typed(&cluster, "n3", &recover).await;
     assert!(!refused.status.success(), "the others are there");
     for lost in ["n1", "n2"] {
@@ -230,7 +238,7 @@ async fn a_member_takes_the_place_of_another() {
     assert_eq!(role(&leader), None);
 }
 
-/// `after_90_days`, and four times that: what ends by then are tokens, and a host makes new ones.
+/// Only tokens have expired after 400 days, and a host can create new ones.
 #[tokio::test(flavor = "multi_thread")]
 async fn after_90_days_a_cluster_that_starts_400_days_later_goes_on() {
     if !Path::new(FAKETIME).exists() {
@@ -252,7 +260,7 @@ async fn after_90_days_a_cluster_that_starts_400_days_later_goes_on() {
         cluster.start_daemon(&name).unwrap();
     }
     let late = cluster.api.get("/cluster", PATIENCE).await;
-    assert!(late.is_err(), "its token has ended");
+    assert!(late.is_err(), "the token must have expired");
     wait_until(PATIENCE, "a host admits others", async || {
         let admits = typed(&cluster, "n2", &["cluster", "join-token"]).await;
         admits.status.success()

@@ -1,4 +1,5 @@
-//! Messages about a roll: one for each event, signed, sent again until somebody takes them, and not lost with the leader.
+//! Tests webhook notifications about a roll. Each event produces one signed message, which is
+//! retried until it is accepted, even across a leader change.
 
 use std::fs;
 use std::sync::{Arc, Mutex};
@@ -18,10 +19,10 @@ use crate::support::wait::wait_for;
 
 const SECRET: &str = "only-theirs";
 
-/// One try of a daemon.
+/// One delivery attempt by a daemon.
 #[derive(Debug, Clone)]
 struct Came {
-    /// Each host posts to a path of its own name.
+    /// The sender's node name, which each host uses as its URL path.
     path: String,
     is_signed: bool,
     is_taken: bool,
@@ -37,7 +38,8 @@ struct Hook {
 
 type Shared = Arc<Mutex<Hook>>;
 
-/// Redirects the first message. That of the roll's end it takes only once a leader was killed, and from another.
+/// The webhook handler. It redirects the first message, and accepts `plan_completed` only from the
+/// successor of the killed leader.
 async fn hook(
     State(hook): State<Shared>,
     Path(path): Path<String>,
@@ -92,7 +94,7 @@ async fn one_message_comes_for_each_event_whoever_leads() {
         "--sha256",
         &release.sha256,
     ];
-    // Leadership changes in it, since the leader's node is taken as well.
+    // Leadership changes during the roll, because the leader's node is updated too.
     told(&cluster, "n2", &[&roll[..], &HASTE].concat()).await;
 
     let came = || shared.lock().unwrap().came.clone();

@@ -1,4 +1,5 @@
-//! Releases as most release pages have them: an archive, and the digests of all files beside it.
+//! Tests releases that are distributed as archives with a checksum file, repository archives, and
+//! fetching a release from other members.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -14,7 +15,7 @@ use crate::stage::{self, HASTE, told, typed};
 use crate::support::release::reference_node;
 use crate::workshop::Workshop;
 
-/// Carried to a cluster that reaches no web server: the repository in one archive, with more than one release in it.
+/// An air-gapped cluster receives a signed repository with several releases as one archive.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_repository_in_an_archive_is_trusted_and_rolled_from() {
     let cluster = stage::cluster().await;
@@ -68,7 +69,7 @@ async fn a_repository_in_an_archive_is_trusted_and_rolled_from() {
     assert!(rolled.status.success(), "{rolled:?}");
     let sent = fs::read(&older).unwrap();
     assert!((0..3).all(|host| installed(host) == sent));
-    // It came with the import, to the member that was asked, and no other reads it at its origin.
+    // This release was imported on n2, and no member can fetch it from the origin.
     let roll = [&["--yes", "roll", "1.2.0"], &HASTE[..]].concat();
     let rolled = typed(&cluster, "n3", &roll).await;
     assert!(rolled.status.success(), "{rolled:?}");
@@ -104,7 +105,8 @@ async fn the_url_of_an_archive_is_all_that_is_typed() {
     assert!((0..3).all(|host| installed(host) == sent));
 }
 
-/// Their programs would not run without the files beside them, so a directory is put in place as one, and goes back as one.
+/// The binary needs the files next to it, so the whole release directory is installed and rolled
+/// back as a unit.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_release_of_several_files_is_put_in_place_and_taken_back_as_one() {
     let wire = |host: &mut Host| {
@@ -155,7 +157,7 @@ async fn a_release_of_several_files_is_put_in_place_and_taken_back_as_one() {
     );
     assert_eq!(words(), ["1.0.0"; 3]);
 
-    // As those type it who said once where all releases lie.
+    // With a release source configured, `roll` needs only the version.
     let digest = Digest::of(&fs::read(&archive).unwrap());
     let sums = format!("{digest}  aegis-1.1.0.tar.gz\n");
     fs::write(origin.path("SHA256SUMS"), sums).unwrap();
@@ -170,7 +172,8 @@ async fn a_release_of_several_files_is_put_in_place_and_taken_back_as_one() {
     assert_eq!(words(), ["1.0.0"; 3]);
 }
 
-/// One host had fetched all of it when the web server went, and another has something else under its name.
+/// The origin is down, one host already has the release, and another has a corrupt file under the
+/// same digest.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_one_host_has_reaches_all_without_the_origin_and_past_a_member_with_wrong_bytes() {
     let mut cluster = stage::cluster().await;

@@ -1,6 +1,8 @@
-//! The members lose their quorum while one node is `Updated` and another's database is down by plan: the
-//! daemons of all others are killed, or frozen. The node in hand serves again without anybody's leave;
-//! afterwards a longer outage is answered by going back, a shorter one by going on.
+//! Tests a loss of Raft quorum while one node is `Updated` and the next node's database is stopped
+//! for its update. The other two daemons are killed or frozen.
+//!
+//! The stopped database must return to service without a quorum. Afterwards the plan rolls back if
+//! the outage outlasted the grace period, and continues otherwise.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -23,23 +25,24 @@ use crate::rolls::{Roll, Stand, all_run};
 use crate::stage::{self, PATIENCE};
 use crate::support::wait::{wait_for, wait_until};
 
-/// How long the old release takes to stop once its port is closed: time in which its database is down
-/// and the clients get going.
+/// How long the old release takes to exit after closing its port. The database is down during this
+/// time, and the clients start.
 const STOP_MS: u64 = 2_000;
-/// The outage that changes nothing, and a grace that it stays within however slow the machine starts
-/// daemons and elects.
+/// The length of the short outage. Its grace period, below, leaves room for slow daemon starts and
+/// elections.
 const SHORTER: Duration = Duration::from_secs(5);
 const GRACE_OF_SHORTER: Millis = Millis(15_000);
-/// What a longer outage lasts at least beyond the grace.
+/// The minimum time by which the long outage exceeds the grace period.
 const BEYOND: Duration = Duration::from_secs(2);
 
-/// What happens to the other daemons.
+/// How daemons are taken down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fate {
     Killed,
     Frozen,
 }
 
+/// The length of the outage relative to the quorum-loss grace period.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Outage {
     Longer,
@@ -79,7 +82,7 @@ async fn play(fate: Fate, outage: Outage) {
     let stand = roll.until_second_enters(Step::Restarting).await;
     let in_hand = stand.in_hand.clone();
     let callers = Callers::start(&principals, &subject(&cluster, &roll, &stand));
-    wait_until(PATIENCE, "the database in hand is down", async || {
+    wait_until(PATIENCE, "the database being updated is down", async || {
         !healthy(&observer, &in_hand)
     })
     .await;
@@ -107,7 +110,7 @@ async fn play(fate: Fate, outage: Outage) {
     assert_eq!(
         others.each_ref().map(|name| life(&observer, name)),
         lives,
-        "a database beside a daemon that was away is another process"
+        "a database was restarted while its daemon was down"
     );
     let restored = Instant::now();
     bring_back(&mut cluster, &others, fate).await;
@@ -136,7 +139,8 @@ async fn play(fate: Fate, outage: Outage) {
     asks.judge(lost, restored, &tokens(&cluster).await);
 }
 
-/// Forward, and back where it went back; the last was never taken before the loss.
+/// Asserts each database's start count: one for an update and one for a rollback. The last node was
+/// untouched when the quorum was lost.
 fn starts(observer: &Observer, from_ms: u64, stand: &Stand, outage: Outage) {
     let record = observer.record();
     let expected = match outage {
@@ -190,8 +194,8 @@ pub async fn bring_back(cluster: &mut Cluster, names: &[String], fate: Fate) {
     }
 }
 
-/// The database in hand is healthy on the new release within the step's deadlines, and its host lets
-/// traffic in; how long after the loss it was healthy.
+/// Waits, within the step deadlines, until the database is healthy on `version` and its host
+/// reports ready. Returns the time from `lost` until it was healthy.
 async fn serves_again(
     cluster: &Cluster,
     observer: &Observer,
@@ -204,9 +208,11 @@ async fn serves_again(
     let wanted = Health::Healthy {
         version: version.to_owned(),
     };
-    wait_until(within, "the database in hand serves again", async || {
-        observer.record().health_at(name, u64::MAX) == Some(&wanted)
-    })
+    wait_until(
+        within,
+        "the database being updated serves again",
+        async || observer.record().health_at(name, u64::MAX) == Some(&wanted),
+    )
     .await;
     let served = lost.elapsed();
     let within = timings.verify.as_duration() + timings.rejoin.as_duration();
@@ -214,7 +220,7 @@ async fn serves_again(
     served
 }
 
-/// Waits until the host's `/ready` answers so.
+/// Waits until the host's `/ready` endpoint returns this status.
 pub async fn says(cluster: &Cluster, name: &str, ready: StatusCode, within: Duration) {
     let probe = cluster.host(name).unwrap().ports.probes.address();
     wait_until(within, &format!("{name} says {ready}"), async || {

@@ -1,5 +1,5 @@
-//! A host whose data directory was put back from last night's backup: it takes nothing back, its database runs on, and
-//! the commands that its daemon prints bring it back.
+//! Tests a member whose data directory is restored from an old backup. No acknowledged write is
+//! lost, its database keeps running, and the commands in its log rejoin it to the cluster.
 
 use std::path::Path;
 use std::process::Command;
@@ -11,7 +11,8 @@ use serde_json::{Value, json};
 use crate::stage::{self, PATIENCE};
 use crate::support::wait::wait_until;
 
-/// What a backup of the directory holds besides what the supervisor uses while it runs.
+/// The entries of the data directory to back up. The files that the running supervisor uses are
+/// excluded.
 const MEMBER: [&str; 4] = ["raft", "ledger", "tls", "member.json"];
 
 fn copy(from: &Path, to: &Path) {
@@ -29,7 +30,7 @@ fn said(host: &Host, words: &str) -> bool {
     log.contains(words)
 }
 
-/// The answer to a request that takes effect once.
+/// Creates a join token with this idempotency key, and returns the response.
 async fn written(cluster: &Cluster, key: &str) -> Value {
     let (path, body) = ("/cluster/join-tokens", json!({}));
     let written = cluster.api.post(path, &body, key, PATIENCE).await;
@@ -67,9 +68,11 @@ async fn a_member_from_last_nights_backup_takes_nothing_back_and_joins_anew() {
     copy(&backup, &data);
     cluster.start_daemon(&restored).unwrap();
     let host = cluster.host(&restored).unwrap();
-    wait_until(PATIENCE, "it names the way out", async || {
-        said(host, "aegis-updates cluster join --join-token-file")
-    })
+    wait_until(
+        PATIENCE,
+        "the daemon logs the command to rejoin",
+        async || said(host, "aegis-updates cluster join --join-token-file"),
+    )
     .await;
     cluster.start_daemon(&second).unwrap();
     assert_eq!(written(&cluster, "kept").await["id"], acknowledged["id"]);

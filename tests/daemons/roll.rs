@@ -1,4 +1,4 @@
-//! One roll, judged as the demo judges it.
+//! Tests one roll under load, with the same checks as the demo.
 
 use aegis_updates_testbed::acts;
 use aegis_updates_testbed::releases::Recipe;
@@ -12,7 +12,8 @@ async fn a_roll_through_real_processes_fails_no_request() {
     let played = acts::roll(&mut cluster, &Recipe::sound("1.1.0"))
         .await
         .unwrap();
-    // The load's rate and the observer's naps are the machine's, which other tests use too.
+    // Ignore the request rate and the observer's scan gaps, which depend on the machine's other
+    // load.
     let bad: Vec<_> = judge(&played.act)
         .into_iter()
         .filter(|verdict| !verdict.ok && !["load", "observer"].contains(&verdict.what))

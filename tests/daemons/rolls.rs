@@ -1,5 +1,5 @@
-//! A roll over all nodes as tests of interruptions need it: begun, followed by its facts, and judged by
-//! what runs in the end. What interrupts it is not known here.
+//! Helpers for tests that interrupt a roll of all nodes. They start the roll, follow its journal
+//! facts, and check which release runs at the end.
 
 use std::time::Duration;
 
@@ -19,25 +19,25 @@ use serde_json::{Value, json};
 use crate::stage::{self, PATIENCE};
 use crate::support::wait::wait_for;
 
-/// No other node is stopped for so long after a database was seen to crash twice.
+/// After a database has crashed twice, no other node is stopped for this long.
 const CALM: Duration = Duration::from_secs(60);
-/// An operator's time to say no, which nobody uses here.
+/// The time in which an operator could prevent an automatic rollback. These tests never do.
 const NOTICE: &str = "2s";
 pub const NAMES: [&str; 3] = ["n1", "n2", "n3"];
 
-/// Who is who while one node is updated and the next is in hand; whose daemon leads may change any time.
+/// The position of each node while the second one is being updated. Any of them may be the leader.
 #[derive(Debug, Clone)]
 pub struct Stand {
     pub updated: String,
     pub in_hand: String,
-    /// Not taken yet.
+    /// The node whose update has not started.
     pub last: String,
 }
 
-/// A roll to 1.1.0 that has begun.
+/// A started roll to 1.1.0.
 pub struct Roll {
     pub plan: PlanId,
-    /// The body that created it.
+    /// The request body that created the plan.
     pub body: Value,
     pub old: Release,
     pub new: Release,
@@ -85,7 +85,7 @@ impl Roll {
             Ok(record) => record,
             Err(last) => {
                 let summary = self.api.get("/summary", PATIENCE).await;
-                panic!("waited in vain until {what}; the cluster says {summary:?}; last:{last}")
+                panic!("timed out waiting until {what}; summary: {summary:?}; last records:{last}")
             }
         }
     }
@@ -115,7 +115,7 @@ impl Roll {
         }
     }
 
-    /// The status with which the plan ends, or waits for somebody.
+    /// Waits until the plan ends or pauses, and returns its status.
     pub async fn end(&mut self) -> String {
         let plan = self.plan;
         let ends = move |fact: &Fact| match fact {
@@ -131,7 +131,7 @@ impl Roll {
         }
     }
 
-    /// Causes of the losses of quorum that the journal tells of.
+    /// Returns the cause of each quorum loss that the journal records for this plan.
     pub fn losses(&self) -> Vec<String> {
         let cause = |fact: &Fact| match fact {
             Fact::QuorumLost { plan, cause } if *plan == self.plan => Some(cause.clone()),
@@ -147,7 +147,8 @@ impl Roll {
     }
 }
 
-/// Every database runs `release`, by the digest of its process's executable and by its own word.
+/// Asserts that every database runs `release`, by both its executable's digest and its reported
+/// version.
 pub async fn all_run(cluster: &Cluster, observer: &Observer, release: &Release) {
     stage::all_healthy(cluster, observer).await;
     for name in cluster.names() {

@@ -1,5 +1,5 @@
-//! Signed releases on real daemons, by what is typed: rolled by their version alone, revoked, and forged by somebody
-//! who has the web server or one of the cluster's own hosts.
+//! Tests signed releases through the CLI: rolling by version alone, revocation, update windows, and
+//! forgery by an attacker who controls the web server or a cluster host.
 
 use aegis_updates::base::digest::Digest;
 use aegis_updates_testbed::cluster::Cluster;
@@ -12,6 +12,7 @@ use crate::support::release::reference_node;
 use crate::support::wait::wait_until;
 use crate::workshop::Workshop;
 
+/// Runs `release trust` with this root file, for the repository `name` at the origin.
 pub async fn trusts(cluster: &Cluster, on: &str, root: &str, name: &str) -> std::process::Output {
     let url = cluster.origin.as_ref().unwrap().url(name);
     typed(
@@ -39,6 +40,8 @@ pub fn versions(summary: &Value) -> Vec<&str> {
     nodes.filter_map(|node| node["version"].as_str()).collect()
 }
 
+/// Rolls a signed release by version, then revokes releases that are installed, being rolled and
+/// being staged.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_version_is_typed_and_a_revocation_is_heard() {
     let cluster = stage::cluster().await;
@@ -57,14 +60,18 @@ async fn a_version_is_typed_and_a_revocation_is_heard() {
     assert!(sent * 10 < size * 11, "{sent} of {size}");
     assert_eq!(versions(&summary(&cluster).await), ["1.1.0"; 3]);
 
-    // Active: the databases serve on, and a person is told what to type.
+    // Revoked while installed: the databases keep serving, and the summary suggests a rollback
+    // command.
     workshop.revoke("1.1.0").await;
     let revoked = async || {
         let summary = summary(&cluster).await;
         let mut waits = summary["waits"].as_array().into_iter().flatten().cloned();
         waits.find(|wait| wait["code"] == "revoked")
     };
-    wait_until(PATIENCE, "it is told", async || revoked().await.is_some()).await;
+    wait_until(PATIENCE, "the summary reports the revocation", async || {
+        revoked().await.is_some()
+    })
+    .await;
     let command = revoked().await.unwrap()["help"][0]["command"].clone();
     let command = command.as_str().unwrap().to_owned();
     assert!(command.starts_with("aegis-updates rollback"), "{command}");
@@ -74,7 +81,7 @@ async fn a_version_is_typed_and_a_revocation_is_heard() {
     let (rolled, said) = roll(&cluster, "n2", &["1.1.0"]).await;
     assert!(!rolled && said.contains("it loses writes"), "{said}");
 
-    // Being rolled: everything goes back by itself.
+    // Revoked during the roll: all nodes roll back automatically.
     workshop.sign("1.2.0").await;
     let begun = async {
         let leaves = async || {
@@ -88,7 +95,7 @@ async fn a_version_is_typed_and_a_revocation_is_heard() {
     assert!(!rolled && said.contains("it loses writes"), "{said}");
     assert_eq!(versions(&summary(&cluster).await), ["1.0.0"; 3]);
 
-    // Only being staged: no node is touched.
+    // Revoked during staging: no database is restarted.
     workshop.sign("1.3.0").await;
     origin.hold(Some("-1.3.0-"));
     let starts = || NAMES.map(|name| observer.record().starts(name, 0));
@@ -105,7 +112,8 @@ async fn a_version_is_typed_and_a_revocation_is_heard() {
     each_scope_leaves_as_it_prefers(&cluster, &workshop).await;
 }
 
-/// Active in two scopes: one goes back by itself, the other stays failed until a person says so.
+/// Revokes a release that two scopes run. One rolls back automatically, and the other stays failed
+/// until an operator rolls it back.
 async fn each_scope_leaves_as_it_prefers(cluster: &Cluster, workshop: &Workshop<'_>) {
     for (name, nodes, rollback) in [("shop", "n1", "automatic"), ("bank", "n2,n3", "manual")] {
         let set = [
@@ -143,7 +151,7 @@ async fn each_scope_leaves_as_it_prefers(cluster: &Cluster, workshop: &Workshop<
     stands(json!([left, left])).await;
 }
 
-/// Its hours may be short, and its origin slow.
+/// Hosts fetch a release in advance, because the update window may be short and the origin slow.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_will_be_rolled_lies_on_every_host_before_its_time() {
     let cluster = stage::cluster().await;
@@ -209,7 +217,8 @@ async fn what_will_be_rolled_lies_on_every_host_before_its_time() {
     }
 }
 
-/// Nobody types a roll here: the cluster takes what was signed, and leaves it when it is revoked.
+/// Without any `roll` command, the cluster installs a signed release and rolls it back when it is
+/// revoked.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "two rolls at an operator's pace take five minutes: cargo test --test daemons hours -- --ignored"]
 async fn within_its_hours_a_cluster_follows_its_repository() {
@@ -234,7 +243,8 @@ async fn within_its_hours_a_cluster_follows_its_repository() {
     runs("1.0.0").await;
 }
 
-/// The daemon of `n3` runs and proposes whatever somebody likes who broke into its host.
+/// An attacker who controls n3 proposes an unsigned binary and then a repository with another root,
+/// and the other hosts reject both.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_hostile_host_gives_no_other_a_binary() {
     let mut cluster = stage::cluster().await;
@@ -252,14 +262,14 @@ async fn a_hostile_host_gives_no_other_a_binary() {
     let signed = workshop.sign("1.1.0").await;
     let trusted = trusts(&cluster, "n1", &workshop.root(), "releases").await;
     assert!(trusted.status.success(), "{trusted:?}");
-    // Every host has noted the root.
+    // Wait until every host has stored the root.
     wait_until(PATIENCE, "all have the root", async || {
         let mut hosts = cluster.hosts.iter();
         hosts.all(|host| host.directory.join("updater/trust/root.json").exists())
     })
     .await;
 
-    // An unsigned program, by URL and digest, through a daemon that lets it pass.
+    // An unsigned binary, given by URL and digest, through a daemon that allows it.
     let forged = cluster.origin.as_ref().unwrap().path("forged");
     let recipe = Recipe::sound("6.6.6");
     let release = recipe.mint(&reference_node(), &forged).await.unwrap();
@@ -273,14 +283,15 @@ async fn a_hostile_host_gives_no_other_a_binary() {
         "{said}"
     );
 
-    // A repository of its own, whole and well signed, under a root of its own.
+    // A complete, correctly signed repository under the attacker's own root.
     let own = Workshop::new(&cluster, "own").await;
     own.sign("6.6.6").await;
     let replaced = trusts(&cluster, "n1", &own.root(), "own").await;
     assert!(!replaced.status.success());
     let root = std::fs::read_to_string(own.root()).unwrap();
     let url = cluster.origin.as_ref().unwrap().url("own");
-    // Replaced, not removed: a daemon that has none writes the cluster's down again at once.
+    // Overwrite the root file. If it were deleted, the daemon would immediately restore the
+    // cluster's root.
     let broken_into = &cluster.host("n3").unwrap().directory;
     std::fs::write(broken_into.join("updater/trust/root.json"), &root).unwrap();
     let api = cluster.host("n3").unwrap().ports.api.address();

@@ -1,4 +1,5 @@
-//! A cluster for a test, and the small acts that tests share.
+//! Helpers that the end-to-end tests share: forming a cluster, running the CLI on a host, and
+//! waiting for journal facts.
 
 use std::path::PathBuf;
 use std::process::Output;
@@ -23,9 +24,10 @@ use tokio::time::{Instant, sleep};
 use crate::support::release::reference_node;
 use crate::support::wait::wait_for;
 
-/// Daemons and databases start within seconds; a loaded machine gets its time.
+/// The default timeout for waits. Daemons and databases start within seconds, but the machine may
+/// be loaded.
 pub const PATIENCE: Duration = Duration::from_secs(60);
-/// A roll's own defaults are for balancers of the world outside.
+/// Flags that shorten a roll's waits, whose defaults are meant for production balancers.
 pub const HASTE: [&str; 6] = [
     "--soak",
     "1s",
@@ -34,17 +36,17 @@ pub const HASTE: [&str; 6] = [
     "--ready-settle",
     "300ms",
 ];
-/// Between two readings of the journal; a principal may ask 50 times a second.
+/// The journal polling interval. A principal is limited to 50 requests per second.
 const LAP: Duration = Duration::from_millis(40);
-/// Of the journal, when something did not come.
+/// How many journal records to show after a timeout.
 const LAST: usize = 40;
 
-/// Three daemons and three databases on 1.0.0.
+/// Starts three daemons, and three databases on 1.0.0.
 pub async fn cluster() -> Cluster {
     cluster_on(Timings::DEMO, &Recipe::sound("1.0.0")).await
 }
 
-/// The program of this build, or the one that a measurement names.
+/// Returns the binary under test: this build, unless a benchmark sets `UPDATER`.
 fn updater() -> PathBuf {
     let measured = std::env::var_os("UPDATER").map(PathBuf::from);
     measured.unwrap_or_else(|| PathBuf::from(env!("CARGO_BIN_EXE_aegis-updates")))
@@ -60,7 +62,7 @@ pub fn tools(timings: Timings) -> Tools {
     }
 }
 
-/// Three daemons with these timings, and three databases on `installed`.
+/// Starts three daemons with these timings, and three databases on `installed`.
 pub async fn cluster_on(timings: Timings, installed: &Recipe) -> Cluster {
     let tools = tools(timings);
     println!("{}", tools.timings);
@@ -68,7 +70,7 @@ pub async fn cluster_on(timings: Timings, installed: &Recipe) -> Cluster {
     formed.unwrap_or_else(|error| panic!("the cluster was not formed: {error}"))
 }
 
-/// Starts looking, and returns when every database was seen healthy.
+/// Starts an observer, and returns once it has seen every database healthy.
 pub async fn observe(cluster: &Cluster) -> Observer {
     let observed = cluster.hosts.iter().map(|host| host.observed()).collect();
     let observer = Observer::start(observed, cluster.tools.clock).unwrap();
@@ -81,7 +83,8 @@ pub async fn all_healthy(cluster: &Cluster, observer: &Observer) {
     healthy.unwrap_or_else(|why| panic!("{why}"));
 }
 
-/// The first record from `begin` on with such a fact; after `patience` the last ones of the journal.
+/// Waits for the first record from index `begin` on whose fact matches. On a timeout, the error
+/// lists the last records.
 pub async fn until(
     journal: &mut Journal,
     begin: usize,
@@ -90,7 +93,7 @@ pub async fn until(
 ) -> Result<Record, String> {
     let end = Instant::now() + patience;
     loop {
-        // Some member answers again soon; until then there is nothing to read.
+        // A failed read is retried, because some member will respond again soon.
         let _ = journal.read_on().await;
         let mut records = journal.records.iter().skip(begin);
         if let Some(found) = records.find(|record| is(&record.fact)) {
@@ -105,7 +108,8 @@ pub async fn until(
     }
 }
 
-/// Each host's own file has `instead` in place of some lines, and its daemon starts anew.
+/// Replaces `lines` in each host's configuration file with the result of `instead`, and restarts
+/// its daemon.
 pub async fn configure(cluster: &mut Cluster, lines: &str, instead: impl Fn(&Host) -> String) {
     for name in cluster.names() {
         let host = cluster.host_mut(&name).unwrap();
@@ -120,7 +124,7 @@ pub async fn configure(cluster: &mut Cluster, lines: &str, instead: impl Fn(&Hos
         cluster.start_daemon(&name).unwrap();
         cluster.answers(&name).await.unwrap();
     }
-    // Nothing is rolled while a host is only about to vote.
+    // A roll cannot start while a member is still being promoted to voter.
     wait_for(PATIENCE, "all vote", async || {
         let seen = cluster.api.get("/cluster", PATIENCE).await.ok()?;
         let all = seen["voters"].as_array()?.len() == cluster.hosts.len();
@@ -129,7 +133,7 @@ pub async fn configure(cluster: &mut Cluster, lines: &str, instead: impl Fn(&Hos
     .await;
 }
 
-/// SIGKILL; gone already is as good.
+/// Sends SIGKILL. Does nothing if the process has already exited.
 pub fn kill(pid: u32) {
     signal(pid, Signal::KILL);
 }
@@ -139,7 +143,7 @@ pub fn signal(pid: u32, signal: Signal) {
     let _ = kill_process(pid, signal);
 }
 
-/// The program as somebody on a host starts it, without arguments yet.
+/// Returns a CLI command, without arguments, that uses this host's control socket.
 pub fn command(cluster: &Cluster, on: &str) -> tokio::process::Command {
     let mut command = cluster.tools.command();
     let socket = cluster.host(on).unwrap().directory.join("control.sock");
@@ -147,18 +151,19 @@ pub fn command(cluster: &Cluster, on: &str) -> tokio::process::Command {
     command
 }
 
-/// What somebody types on a host.
+/// Runs the CLI on a host and returns its output.
 pub async fn typed(cluster: &Cluster, on: &str, arguments: &[&str]) -> Output {
     let host = cluster.host(on).unwrap();
     host.run(command(cluster, on), arguments).await.unwrap()
 }
 
+/// Runs the CLI on a host and asserts that it succeeds.
 pub async fn told(cluster: &Cluster, on: &str, arguments: &[&str]) {
     let done = typed(cluster, on, arguments).await;
     assert!(done.status.success(), "{arguments:?}: {done:?}");
 }
 
-/// A scope of all three nodes, for [`standing`].
+/// Creates the scope `all` with all three nodes, for use with `scope_status`.
 pub async fn name_all(cluster: &Cluster) {
     told(
         cluster,
@@ -168,7 +173,7 @@ pub async fn name_all(cluster: &Cluster) {
     .await;
 }
 
-/// How the scope of this name stands.
+/// Returns the status of the named scope.
 pub async fn standing(cluster: &Cluster, name: &str) -> Scope {
     let listed = cluster.api.get("/scopes", PATIENCE).await.unwrap();
     let Scopes { scopes, .. } = serde_json::from_value(listed).unwrap();
@@ -176,8 +181,8 @@ pub async fn standing(cluster: &Cluster, name: &str) -> Scope {
     scopes.find(|scope| scope.name.as_str() == name).unwrap()
 }
 
-/// What the runbook for a failed rollout confirms: nothing is under way in the scope `all`, the old release runs there, and
-/// it says why.
+/// Waits until the scope `all` is idle, then asserts that it runs the old release and reports this
+/// failure class. The runbook for a failed rollout ends with the same check.
 pub async fn is_back_after(cluster: &Cluster, class: Class) {
     let scope = wait_for(PATIENCE, "nothing is under way", async || {
         Some(standing(cluster, "all").await).filter(|scope| scope.transition == Transition::Idle)
@@ -190,7 +195,7 @@ pub async fn is_back_after(cluster: &Cluster, class: Class) {
     );
 }
 
-/// As an operator does it, at another member.
+/// Removes a member through another member's API, as an operator would.
 pub async fn remove(cluster: &Cluster, name: &str) {
     let others = cluster.hosts.iter().find(|host| host.name != name);
     let member = others.unwrap().ports.api.address();

@@ -1,4 +1,5 @@
-//! Clusters that more than one team has a part in, or that are not the first of their kind.
+//! Tests cluster administration: concurrent rolls in two scopes, restoring a cluster-state backup
+//! into a new cluster, and replacing an administrator.
 
 use std::fs;
 use std::path::Path;
@@ -15,12 +16,13 @@ use crate::rolls::all_run;
 use crate::stage::{self, HASTE, PATIENCE, told, typed};
 use crate::support::wait::wait_until;
 
-/// Each rolls its own nodes, to a release of its own; of all of them one is out of service at a time.
+/// Each scope rolls its own release, and at most one node of the whole cluster is out of service at
+/// a time.
 #[tokio::test(flavor = "multi_thread")]
 async fn two_scopes_roll_at_once_and_share_the_budget() {
     let cluster = stage::cluster().await;
     let observer = stage::observe(&cluster).await;
-    wait_until(PATIENCE, "all are heard", async || {
+    wait_until(PATIENCE, "the cluster is healthy", async || {
         let summary = cluster.api.get("/summary", PATIENCE).await;
         summary.is_ok_and(|summary| summary["verdict"] == "ok")
     })
@@ -64,7 +66,7 @@ async fn two_scopes_roll_at_once_and_share_the_budget() {
     drop(observer);
 }
 
-/// Runs a line in a shell on a host, in `directory`.
+/// Runs a shell command line in `directory`, with the CLI connected to n2.
 async fn shell(cluster: &Cluster, directory: &Path, line: &str) -> Output {
     let programs = cluster.tools.updater.parent().unwrap().display();
     let socket = cluster.hosts[1].directory.join("control.sock");
@@ -78,13 +80,14 @@ async fn shell(cluster: &Cluster, directory: &Path, line: &str) -> Output {
     bash.current_dir(directory).output().await.unwrap()
 }
 
-/// The line of the guide that begins so.
+/// Returns the line of the backup guide that starts with this text.
 fn documented(beginning: &str) -> &'static str {
     let mut lines = include_str!("../../docs/guides/backup-and-restore.md").lines();
     lines.find(|line| line.starts_with(beginning)).unwrap()
 }
 
-/// Saves `lost` and restores it into `new` by the guide's own lines.
+/// Backs up `lost` and restores it into `new` with the guide's own commands, which encrypt with
+/// `age`.
 async fn restore_through_age(lost: &Cluster, new: &Cluster) {
     let place = &lost.hosts[0].directory;
     let works = async |cluster, line: &str| {
@@ -110,7 +113,7 @@ async fn restore_through_age(lost: &Cluster, new: &Cluster) {
     works(new, &restore).await;
 }
 
-/// All hosts of a cluster are lost. Who may do what, and what was decided, is not.
+/// Tokens and scopes survive the loss of all hosts through a cluster-state backup.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_cluster_takes_over_what_was_decided_in_the_one_that_was_lost() {
     let lost = stage::cluster().await;
@@ -163,12 +166,13 @@ async fn a_new_cluster_takes_over_what_was_decided_in_the_one_that_was_lost() {
     )
     .await;
     all_run(&new, &observer, &release).await;
-    // It has a history of its own by now.
+    // A second restore is rejected, because the new cluster now has its own history.
     let again = restore("whole").await;
     assert_eq!(again.status.code(), Some(3), "{again:?}");
 }
 
-/// Whom the others do not trust any more is locked out, and has no say in it.
+/// Two approvers sign an administrator's replacement, which needs no consent from that
+/// administrator and locks them out.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_administrator_is_replaced_who_objects() {
     let cluster = stage::cluster().await;

@@ -1,5 +1,6 @@
-//! A week of a cluster by what is typed, behind HAProxy and under writes: all that comes between two updates, and three of
-//! them. No client notices, and the journal and the messages say afterwards what happened.
+//! A scripted week of operations through the CLI, behind HAProxy and under writes: a hold, host
+//! maintenance, good and bad releases, a restart and an update window. No request may fail, and the
+//! journal and the notifications must report what happened.
 
 use std::fs;
 use std::path::Path;
@@ -24,9 +25,9 @@ use crate::support::release::reference_node;
 use crate::support::wait::{wait_for, wait_until};
 use crate::workshop::Workshop;
 
-/// Well within the grace of a drain.
+/// The interval of HAProxy's agent checks. Well within the drain grace period.
 const AGENT_EVERY: Millis = Millis(250);
-/// An update at an operator's pace, and up to a minute before its window opens.
+/// Time for an update with the default waits, plus up to a minute until its window opens.
 const NIGHT: Duration = Duration::from_secs(600);
 const MINUTE_MS: u64 = 60_000;
 
@@ -98,7 +99,7 @@ async fn a_week_costs_no_request() {
         .collect();
     let week = ["journal", "list", "--since", "7d", "--overview"];
     let journal = says(&cluster, DONE, &week).await;
-    let texts = wait_for(PATIENCE, "the last end is told", async || {
+    let texts = wait_for(PATIENCE, "the last notification arrives", async || {
         let texts = texts(&messages);
         texts
             .last()?
@@ -114,7 +115,7 @@ async fn a_week_costs_no_request() {
     assert!(journal.contains("incident 4711") && !journal.contains("is draining"));
 }
 
-/// Of each message the text up to its reason. One that was sent again counts once, by its id.
+/// Returns each notification's text without its reason. Retries with the same ID count once.
 fn texts(messages: &Path) -> Vec<String> {
     let lines = fs::read_to_string(messages).unwrap();
     let mut all: Vec<Value> = lines.lines().filter_map(|line| line.parse().ok()).collect();
@@ -123,7 +124,7 @@ fn texts(messages: &Path) -> Vec<String> {
     all.iter().filter_map(what).collect()
 }
 
-/// Types it on `n1`, and shows it as the terminal does.
+/// Runs the CLI on n1, prints the command and its output, and asserts the exit code.
 async fn says(cluster: &Cluster, code: i32, words: &[&str]) -> String {
     let done = typed(cluster, "n1", words).await;
     let said = [done.stderr, done.stdout].map(|said| String::from_utf8_lossy(&said).into_owned());
@@ -133,7 +134,7 @@ async fn says(cluster: &Cluster, code: i32, words: &[&str]) -> String {
     said
 }
 
-/// What the metric gate asks Prometheus for.
+/// Sets the metric that the `orders` check queries from Prometheus.
 fn failed_orders(cluster: &Cluster, count: u32) {
     let numbers = cluster.origin.as_ref().unwrap().path("numbers");
     fs::write(numbers, format!("orders_failed {count}\n")).unwrap();
@@ -250,7 +251,7 @@ async fn a_window_opens(cluster: &Cluster) {
         &["--yes", "policy", "set", "--window", &window],
     )
     .await;
-    wait_until(NIGHT, "it begins by itself", async || {
+    wait_until(NIGHT, "the roll starts automatically", async || {
         !summary(cluster).await["progress"].is_null()
     })
     .await;

@@ -1,4 +1,5 @@
-//! Whoever makes and signs releases, by what is typed.
+//! Creates a signed release repository at the test origin, and adds and revokes releases through
+//! the CLI.
 
 use std::path::PathBuf;
 
@@ -8,7 +9,7 @@ use aegis_updates_testbed::releases::Recipe;
 use crate::stage::told;
 use crate::support::release::reference_node;
 
-/// A release engineer's files: keys, and the repository that the origin shows.
+/// A release repository that the origin serves, and its signing keys.
 pub struct Workshop<'a> {
     cluster: &'a Cluster,
     directory: PathBuf,
@@ -33,7 +34,8 @@ impl<'a> Workshop<'a> {
         self.directory.display().to_string()
     }
 
-    /// LocalHost the repository, where no web server shows it.
+    /// Returns the path of a key. Keys are stored outside the repository, so that the origin does
+    /// not serve them.
     fn key(&self, name: &str) -> String {
         let host = &self.cluster.hosts[0].directory;
         let of = self.directory.file_name().unwrap().to_str().unwrap();

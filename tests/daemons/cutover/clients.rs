@@ -1,5 +1,7 @@
-//! Clients with a session each, and what they write down. A client keeps its connection and works on for as long as it
-//! lasts; as behind a balancer, it gets a new one only while its node is ready.
+//! Database clients that each hold a session and record every response.
+//!
+//! A client keeps using its connection until it closes. As if behind a balancer, it opens a new one
+//! only while its node is ready.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -21,7 +23,7 @@ const OF_EACH_NODE: usize = 7;
 pub const CLIENTS: usize = 3 * OF_EACH_NODE;
 const LAP: Duration = Duration::from_millis(50);
 
-/// One answer that a client got.
+/// One response that a client received.
 #[derive(Debug, Clone, Default)]
 pub struct Note {
     pub client: usize,
@@ -29,16 +31,16 @@ pub struct Note {
     pub session: String,
     pub asked_us: u64,
     pub answered_us: u64,
-    /// It read its session, as it does first on a new connection.
+    /// Whether the request read the session, which a client does first on a new connection.
     pub read: bool,
-    /// Of who served it; `None`: it was refused.
+    /// The version that served the request, or `None` if the request was rejected.
     pub version: Option<String>,
-    /// What the session holds.
+    /// The value stored in the session.
     pub work: Option<u64>,
     pub code: Option<String>,
 }
 
-/// They end when this is dropped.
+/// The running clients. Dropping this stops them.
 pub struct Clients {
     notes: Arc<Mutex<Vec<Note>>>,
     clock: Clock,
@@ -74,7 +76,7 @@ impl Clients {
         self.notes.lock().unwrap().clone()
     }
 
-    /// Waits until `version` has served each client of these nodes, from now on.
+    /// Waits until `version` has served a new write from every client of these nodes.
     pub async fn are_served(&self, nodes: &[&str], version: &str) {
         let now_us = self.clock.now_us();
         wait_until(
@@ -103,7 +105,7 @@ struct Client {
     clock: Clock,
     notes: Arc<Mutex<Vec<Note>>>,
     session: Option<String>,
-    /// Is its work, too: no two writes are alike.
+    /// The request count. It is also the value written, so that every write is distinct.
     requests: u64,
 }
 
@@ -124,7 +126,8 @@ impl Client {
         }
     }
 
-    /// `None`: the connection has ended.
+    /// Sends the next request and records the response. Returns `None` if the connection has
+    /// closed.
     async fn ask(&mut self, link: &mut Link, is_new: bool) -> Option<()> {
         self.requests += 1;
         let (method, session) = match &self.session {

@@ -1,4 +1,5 @@
-//! What the clients' own notes must say of one cutover, and what the observer's must of all.
+//! Checks for hard forks: the old and new releases never serve or run at the same time, and every
+//! session is either handed over or explicitly aborted.
 
 use std::collections::BTreeMap;
 
@@ -6,17 +7,17 @@ use aegis_updates_testbed::record::Record;
 
 use super::clients::Note;
 
-/// What became of the sessions that the old release served.
+/// Counts of what happened to the sessions that the old release served.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Fates {
-    /// The new release gave them their last write, under the same id.
+    /// Sessions whose last write the new release returned under the same ID.
     pub delegated: usize,
-    /// They were told `session_aborted`, and never served again.
+    /// Sessions that received `session_aborted` and were never served again.
     pub aborted: usize,
 }
 
-/// For how many microseconds nobody was served. Every answer of the old release came before any request that the new one
-/// served.
+/// Returns the microseconds between the old release's last response and the first request that the
+/// new one served. Fails if the two overlap.
 pub fn gap_us(notes: &[Note], old: &str, new: &str) -> Result<u64, String> {
     let by = |version| {
         let notes = notes.iter();
@@ -29,6 +30,7 @@ pub fn gap_us(notes: &[Note], old: &str, new: &str) -> Result<u64, String> {
     gap.ok_or_else(|| format!("both served at once: {last:?} after {first:?}"))
 }
 
+/// Classifies each session of the `old` release. Fails if one was neither delegated nor aborted.
 pub fn fates(notes: &[Note], old: &str) -> Result<Fates, String> {
     let mut sessions: BTreeMap<&str, Vec<&Note>> = BTreeMap::new();
     for note in notes {
@@ -52,7 +54,8 @@ pub fn fates(notes: &[Note], old: &str) -> Result<Fates, String> {
     Ok(fates)
 }
 
-/// Two processes of different releases that lived at the same time, with clients or without. An end is seen one look late.
+/// Describes two processes of different releases that ran at the same time, if there are any.
+/// Allows for the observer noticing an exit one scan late.
 pub fn ran_at_once(seen: &Record) -> Option<String> {
     let all = || {
         seen.processes

@@ -1,5 +1,8 @@
-//! Hard forks under clients with work in flight, forth and back. In the middle of each, n1 is cut off from the others and
-//! n2 reboots. This is also the second document's runbook for a partition.
+//! Tests hard forks and their rollback while clients have work in flight. In a hard fork, all
+//! databases stop before any starts the new release.
+//!
+//! Midway through each cutover, n1 is partitioned from the other members and n2 reboots. The test
+//! also follows the runbook for a partition.
 
 mod clients;
 mod judged;
@@ -28,10 +31,11 @@ use crate::support::wait::wait_until;
 use clients::{CLIENTS, Clients};
 use judged::Fates;
 
-/// While n1 is cut off and n2 reboots there is no quorum; that shall not be what ends the plan.
+/// Long enough that the plan survives the loss of quorum while n1 is partitioned and n2 reboots.
 const QUORUM_LOSS_GRACE: Millis = Millis(60_000);
 
-/// A host stays in its drain while this file is there, and adds a line to it when it got there.
+/// Returns the path of a file that holds the host in its drain step for as long as it exists. The
+/// host's hook appends a line when it starts waiting.
 fn hold(cluster: &Cluster, name: &str) -> PathBuf {
     cluster.host(name).unwrap().directory.join("hold")
 }
@@ -39,7 +43,8 @@ fn hold(cluster: &Cluster, name: &str) -> PathBuf {
 async fn prepared() -> Ground {
     let timings = Timings {
         quorum_loss_grace: QUORUM_LOSS_GRACE,
-        // Nor shall one late answer, between the two that are left.
+        // Long enough that one late response between the two remaining members does not end the
+        // plan either.
         heartbeat: Millis(400),
         election_min: Millis(1_000),
         election_max: Millis(2_000),
@@ -66,7 +71,7 @@ async fn prepared() -> Ground {
     ground
 }
 
-/// The words that begin a hard fork.
+/// Publishes a release, and returns the command line that starts a hard fork to it.
 async fn fork(cluster: &Cluster, version: &str, in_flight: &str, drain: &str) -> String {
     let published = cluster.publish(&Recipe::sound(version), version).await;
     let (release, url) = published.unwrap();
@@ -77,7 +82,8 @@ async fn fork(cluster: &Cluster, version: &str, in_flight: &str, drain: &str) ->
     )
 }
 
-/// The runbook's record of who was apart, and why that matters.
+/// Matches the journal fact that records n1 as partitioned, with the failure class that the runbook
+/// expects.
 fn is_cut_off(fact: &Fact) -> bool {
     matches!(fact, Fact::CutOff { node, class: Class::PartitionRequired, .. } if node.as_str() == "n1")
 }
@@ -86,13 +92,13 @@ fn enters(fact: &Fact, name: &str, wanted: Step) -> bool {
     matches!(fact, Fact::StepEntered { node, step, .. } if node.as_str() == name && *step == wanted)
 }
 
-/// Gives the order, and cuts n1 off when it is drained and its database still runs. Returns when the others have stopped
-/// theirs, n2 has rebooted, and the log says that n1 is cut off.
+/// Starts the cutover, and partitions n1 once it is drained but its database still runs. Returns
+/// when the other databases have stopped, n2 has rebooted, and the journal records the partition.
 async fn until_the_middle(ground: &mut Ground, order: &str) {
     let mut journal = Journal::new(ground.api().clone());
     journal.read_on().await.unwrap();
     let begin = journal.records.len();
-    // Forth nobody stops before all are drained; back nobody waits for that.
+    // In the fork no database stops until all are drained. A rollback does not wait for that.
     let goes_back = order == "rollback";
     let held = hold(&ground.cluster, if goes_back { "n1" } else { "n3" });
     fs::write(&held, "").unwrap();
@@ -113,7 +119,7 @@ async fn until_the_middle(ground: &mut Ground, order: &str) {
     let others = ["n2", "n3"].map(str::to_owned);
     ground.links.cut(both_ways("n1", &others));
     fs::remove_file(held).unwrap();
-    // From here on n1 has nothing to tell.
+    // Read the journal only from the other members, because n1's copy is now stale.
     let mut api = ground.api().clone();
     api.members.remove(0);
     let mut journal = Journal::new(api);
@@ -136,7 +142,7 @@ async fn until_the_middle(ground: &mut Ground, order: &str) {
     }
 }
 
-/// One whole cutover; what became of the sessions.
+/// Runs one complete cutover, and returns what happened to the sessions.
 async fn cut_over(
     ground: &mut Ground,
     clients: &Clients,
@@ -147,7 +153,7 @@ async fn cut_over(
     clients.are_served(&NAMES, old).await;
     until_the_middle(ground, order).await;
     if !order.contains("delegate") {
-        // The danger is real: what must not meet the new release still has clients.
+        // Confirm that an overlap is possible: the old release on n1 still serves clients.
         clients.are_served(&["n1"], old).await;
     }
     ground.links.heal();
@@ -178,14 +184,15 @@ async fn sessions_are_aborted_or_delegated_and_no_client_sees_both_releases_at_o
     let clients = Clients::start(&ground.cluster);
     clients.are_served(&NAMES, "1.0.0").await;
 
-    // The control: their work really is in flight, so a fork that waits for it gets nowhere.
+    // Control case: the clients' work really is in flight, so a fork that waits for it to finish
+    // fails.
     let finish = fork(&ground.cluster, "1.0.1", "finish", "2s").await;
     let words: Vec<&str> = finish.split(' ').chain(["--yes"]).collect();
     typed(&ground.cluster, "n3", &words).await;
     stage::is_back_after(&ground.cluster, Class::DrainFailed).await;
     assert!(clients.notes().iter().all(|note| note.code.is_none()));
 
-    // Whoever waited for these drains would wait longer than this test does.
+    // The drain timeout exceeds the test's, so the test fails if a host waits for the sessions.
     let abort = fork(&ground.cluster, "1.1.0", "abort", "10m").await;
     let delegate = fork(&ground.cluster, "1.2.0", "delegate", "10m").await;
     for (order, versions, (delegated, aborted)) in [

@@ -1,5 +1,6 @@
-//! How long a node is out of the balancer in a roll, beside a careful person who does the same with the same waits: out of
-//! the balancer, until no request is under way; stop, new file, start, as many healthy answers; back.
+//! Measures how long a node is out of rotation during a roll. The baseline is a manual update with
+//! the same waits: drain until no request is in flight, stop, replace the binary, start, and wait
+//! for the same number of healthy responses.
 
 use std::fs;
 use std::time::Duration;
@@ -24,9 +25,9 @@ use crate::support::node::Place;
 use crate::support::release::reference_node;
 use crate::support::wait::wait_for;
 
-/// Finer than what is compared.
+/// Much shorter than the durations being compared.
 const LAP: Duration = Duration::from_millis(2);
-/// `ss` typed again and again, and about as often as a host looks.
+/// How often the baseline counts connections, as if by running `ss`. A host checks about as often.
 const CONNECTIONS_LAP: Duration = Duration::from_millis(100);
 
 #[tokio::test(flavor = "multi_thread")]
@@ -70,7 +71,8 @@ async fn away() {
     );
 }
 
-/// For each node, in order: the time since the node before it was done, less the steps that wait for clients or database.
+/// Returns the updater's overhead per node, sorted: the time since the previous node finished,
+/// minus the steps that wait for clients or the database.
 fn own_ms(journal: &Journal) -> Vec<u64> {
     let (mut all, mut own, mut since) = (Vec::new(), 0, None);
     for record in &journal.records {
@@ -92,6 +94,7 @@ fn own_ms(journal: &Journal) -> Vec<u64> {
     all
 }
 
+/// Waits for the host to leave and re-enter rotation, and returns the milliseconds in between.
 async fn out_of_balancer(host: &Host) -> u64 {
     let turns = async |ready: bool| {
         let end = Instant::now() + PATIENCE;
@@ -109,6 +112,7 @@ async fn out_of_balancer(host: &Host) -> u64 {
     (back - gone).as_millis() as u64
 }
 
+/// Runs the manual baseline on separate databases, and returns its duration in milliseconds.
 async fn by_hand(version: &str) -> u64 {
     let Deadlines {
         health_interval,

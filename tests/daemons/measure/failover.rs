@@ -1,5 +1,5 @@
-//! The leader is killed, or frozen, at one step after the other: how long until the same plan has a fact in a
-//! higher term.
+//! Measures leader failover. The leader is killed or frozen at each update step in turn, and the
+//! result is the time until the plan has a journal fact in a later term.
 
 use std::time::Duration;
 
@@ -22,9 +22,10 @@ use crate::callers::principals;
 use crate::stage::{self, PATIENCE};
 use crate::support::wait::wait_for;
 
-/// A failover that took longer, or was none, is told of with what came next.
+/// A failover that is slower than this, or was not measured, is printed with the record that
+/// followed it.
 const SLOW_MS: u64 = 5_000;
-/// A principal may ask 50 times a second.
+/// Stays below the limit of 50 requests per second for a principal.
 const LAP: Duration = Duration::from_millis(25);
 
 #[tokio::test(flavor = "multi_thread")]
@@ -46,7 +47,10 @@ async fn failover() {
         }
     }
     let (outcome, rate) = writers.finish().await;
-    assert!(!took_ms.is_empty(), "the plan always ended before the blow");
+    assert!(
+        !took_ms.is_empty(),
+        "the plan always ended before the leader was stopped"
+    );
     took_ms.sort_unstable();
     let how = if frozen { "frozen" } else { "killed" };
     println!(
@@ -61,21 +65,22 @@ async fn failover() {
     );
 }
 
-/// The plan's next entry.
+/// The result of one failover attempt.
 enum Next {
     After {
         ms: u64,
     },
-    /// The plan was over before the leader was.
+    /// The plan ended before the leader was stopped.
     Over,
-    /// The new leader refused the node its permit, as it must while one of three daemons is dead: there was no progress to time.
+    /// The new leader rejected the node's permit, as it must while one of three daemons is down, so
+    /// there was no progress to time.
     Gated,
 }
 
-/// One plan for one follower.
+/// Runs a plan for one follower, and kills or freezes the leader at `step`.
 async fn once(cluster: &mut Cluster, turn: u64, step: Step, frozen: bool) -> Next {
     let clock = cluster.tools.clock;
-    let leader = wait_for(PATIENCE, "somebody leads", async || {
+    let leader = wait_for(PATIENCE, "a leader is elected", async || {
         cluster.leader().await.ok()
     })
     .await;
@@ -99,7 +104,7 @@ async fn once(cluster: &mut Cluster, turn: u64, step: Step, frozen: bool) -> Nex
     if frozen {
         stage::signal(pid, Signal::CONT);
     } else {
-        // Gone already; this takes it from the books.
+        // The process is already dead. This reaps it.
         let _ = cluster.host_mut(&leader).unwrap().kill().await;
         cluster.start_daemon(&leader).unwrap();
     }
@@ -127,7 +132,7 @@ async fn begin(cluster: &Cluster, turn: u64, leader: &str, node: &str) -> (PlanI
         members: others.map(|host| host.ports.api.address()).collect(),
         ..cluster.api.clone()
     };
-    // Before the plan begins: while a long journal is read, the step that is aimed at goes by.
+    // Catch up before the plan starts, or the target step could pass while a long journal is read.
     let mut journal = Journal::new(api.clone());
     let _ = journal.read_on().await;
     let plan = api.begin_plan(&body, &version).await.unwrap();
@@ -136,7 +141,7 @@ async fn begin(cluster: &Cluster, turn: u64, leader: &str, node: &str) -> (PlanI
     (plan, journal, term)
 }
 
-/// The first such record, if it comes in time.
+/// Waits for the first matching record. Returns `None` on a timeout.
 async fn first(journal: &mut Journal, is: impl Fn(&Record) -> bool) -> Option<Record> {
     let end = Instant::now() + PATIENCE;
     while Instant::now() < end {

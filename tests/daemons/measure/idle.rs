@@ -1,4 +1,4 @@
-//! What a daemon costs while there is nothing to do: the share of a core, and its memory.
+//! Measures the CPU and memory use of an idle daemon.
 
 use std::fs;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 use super::{TIMINGS, number};
 use crate::stage;
 
-/// Joining and the first looks are over.
+/// Time for the joins and the first probes to finish.
 const SETTLE: Duration = Duration::from_secs(10);
 
 #[tokio::test(flavor = "multi_thread")]
@@ -35,7 +35,7 @@ async fn idle() {
     }
 }
 
-/// The time that all threads of the process were on a processor.
+/// Returns the total CPU time of the process's threads.
 fn ran(pid: u32) -> Duration {
     let threads = fs::read_dir(format!("/proc/{pid}/task")).unwrap();
     let ran = threads.map(|thread| {

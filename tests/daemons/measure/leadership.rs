@@ -1,4 +1,5 @@
-//! Leadership that is handed over under writes, and leadership that nobody asked to move.
+//! Measures leadership transfers under writes (`handoff`), and counts unrequested elections under
+//! load (`calm`).
 
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use super::{Busy, Pressure, TIMINGS, at_share, number};
 use crate::callers::principals;
 use crate::stage::{self, PATIENCE};
 
-/// Between two handoffs.
+/// Delay between two transfers.
 const PAUSE: Duration = Duration::from_millis(500);
 
 #[tokio::test(flavor = "multi_thread")]
@@ -102,7 +103,7 @@ async fn calm() {
     );
 }
 
-/// How many terms were opened so far.
+/// Returns the number of terms opened so far.
 async fn terms(cluster: &Cluster) -> usize {
     let mut journal = Journal::new(cluster.api.clone());
     let end = Instant::now() + PATIENCE;

@@ -1,5 +1,7 @@
-//! Measurements rather than tests, on demand: `cargo xtask measure`. They run with the product's own election times; those of
-//! leadership under traffic, and on a disk that is made to sync all the time.
+//! Benchmarks on real daemons. They are ignored by default, and run by `cargo xtask measure`.
+//!
+//! They use the product's own election timeouts. The leadership benchmarks run under write traffic
+//! and with constant fsync load on the disk.
 
 mod away;
 mod failover;
@@ -19,7 +21,8 @@ use std::thread;
 use aegis_updates::base::duration::Millis;
 use aegis_updates_testbed::timings::Timings;
 
-/// The profile `lan` of the product; short waits, so that a plan always has something to say.
+/// The election timings of the `lan` profile, with short waits so that a plan records facts
+/// frequently.
 const TIMINGS: Timings = Timings {
     heartbeat: Millis(200),
     election_min: Millis(500),
@@ -31,10 +34,10 @@ const TIMINGS: Timings = Timings {
     ..Timings::DEMO
 };
 const BLOCK: usize = 64 * 1024;
-/// The file is written over and over, so that only syncing grows.
+/// The file is rewritten after this many blocks, so that it does not grow.
 const BLOCKS: u64 = 64;
 
-/// Syncs a file of its own as fast as the disk lets it, until it is dropped.
+/// Loads the disk by writing and syncing a file as fast as possible, until dropped.
 struct Pressure {
     stop: Arc<AtomicBool>,
     syncs: Arc<AtomicU64>,
@@ -70,7 +73,7 @@ impl Drop for Pressure {
     }
 }
 
-/// Keeps processors busy with as many threads, until it is dropped.
+/// Loads the CPU with spinning threads, until dropped.
 struct Busy(Arc<AtomicBool>);
 
 impl Busy {
@@ -97,7 +100,7 @@ fn number(variable: &str, otherwise: u64) -> u64 {
     }
 }
 
-/// The value below which `share` of the sorted values lie.
+/// Returns the nearest-rank percentile of the sorted values. `share` is between 0 and 1.
 fn at_share(sorted: &[u64], share: f64) -> u64 {
     let rank = (sorted.len() as f64 * share).ceil() as usize;
     sorted[rank.clamp(1, sorted.len()) - 1]

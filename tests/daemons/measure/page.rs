@@ -1,5 +1,5 @@
-//! Screenshots of the web page in each state of three real daemons, for people to look at. Those of a thousand nodes are
-//! made in `tests/doors/page.rs`.
+//! Takes screenshots of the web page in each state of a three-node cluster, for visual review. The
+//! page test of the endpoint suite takes those with a thousand nodes.
 
 use aegis_updates_testbed::releases::Recipe;
 
@@ -40,7 +40,7 @@ async fn page() {
     browser.reads("The update to 1.2.0 was rolled back").await;
     browser.photograph("failed").await;
 
-    // It fails on the last node alone, and the plan waits for a person.
+    // The release fails only on the last node, and the plan pauses for an operator.
     let bad = Recipe {
         only_nodes: vec![cluster.leader().await.unwrap()],
         ..Recipe::faulty("1.3.0", "never-healthy")

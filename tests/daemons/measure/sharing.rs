@@ -1,5 +1,6 @@
-//! How long three hosts take to hold a large release, beside three plain downloads of it to the same disk in the same
-//! minute. A host holds it once it is verified, synced and lies under its digest.
+//! Measures how long three hosts take to stage a large release, compared with three plain downloads
+//! to the same disk just before. A release counts as staged once it is verified, synced and stored
+//! under its digest.
 
 use std::fs::OpenOptions;
 use std::io::Write as _;

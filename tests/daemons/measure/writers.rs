@@ -1,5 +1,5 @@
-//! Clients that write to every member at a steady rate and repeat nothing: what failed, and how long the
-//! slowest waited.
+//! Clients that write to every member at a steady rate without retrying. They record the failures
+//! and the highest latency.
 
 use std::time::Duration;
 
@@ -9,9 +9,9 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
-/// Of each member; each writes twelve times in three seconds.
+/// Clients per member.
 const CLIENTS: usize = 5;
-/// Fifteen clients at four a second are sixty a second.
+/// Four writes per second from each of fifteen clients make sixty per second.
 const PACE: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Default)]
@@ -47,7 +47,7 @@ impl Writers {
         }
     }
 
-    /// Everything together, and the rate.
+    /// Stops the clients, and returns their combined outcome and the calls per second.
     pub async fn finish(self) -> (Outcome, f64) {
         self.stop.cancel();
         let took = self.began.elapsed();
@@ -62,7 +62,8 @@ impl Writers {
     }
 }
 
-/// Makes a token and takes it back by turns: both go through the log, and nothing piles up.
+/// Alternately creates and revokes a token. Both go through the Raft log, and the state does not
+/// grow.
 async fn write(api: Api, member: String, client: usize, stop: CancellationToken) -> Outcome {
     let mut outcome = Outcome::default();
     let mut ticks = interval(PACE);

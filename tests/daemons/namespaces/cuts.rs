@@ -1,5 +1,5 @@
-//! What is cut while a plan moves, and what must be seen of it while it is: that nothing gets through there,
-//! and, where the leader is alone, another leader.
+//! The network partitions that are applied during a plan. Each verifies that packets are really
+//! dropped, and that an isolated leader is replaced.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,19 +15,20 @@ use super::reach::is_dropped;
 use crate::rounds::ground::Ground;
 use crate::stage::PATIENCE;
 
-/// Longer than the longest election and a permit's lease, shorter than the grace for quorum loss.
+/// Longer than the longest election and a permit's lease, but shorter than the quorum-loss grace
+/// period.
 const LASTS: Duration = Duration::from_millis(4_000);
 
-/// One of three hosts leads.
+/// A partition of a three-host cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Cut {
-    /// The leader's host from everybody, clients too.
+    /// Isolates the leader's host from everything, including clients.
     Off,
-    /// What the leader's host sends to one of the others.
+    /// Drops the packets from the leader's host to one follower.
     OneWay,
-    /// The two that do not lead from one another; the leader's sees both.
+    /// Separates the two followers. The leader reaches both.
     Pair,
-    /// The leader's host from the two others; clients reach all three.
+    /// Separates the leader from both followers. Clients reach all three hosts.
     Minority,
 }
 
@@ -47,7 +48,8 @@ impl Cut {
         matches!(self, Self::Off | Self::Minority)
     }
 
-    /// Cuts, waits, and heals. An error when the cut did not do what a cut does.
+    /// Applies the partition, waits, and heals it. Fails if the partition did not have its expected
+    /// effect.
     pub async fn strike(self, ground: &Ground, net: &Net, leader: &str) -> Result<Fault, String> {
         let clock = ground.cluster.tools.clock;
         let mut others = ground.cluster.names();
@@ -116,7 +118,7 @@ pub async fn one_leader(ground: &Ground) -> Result<(), Error> {
     .await
 }
 
-/// Whom a member takes for the leader.
+/// Returns the leader according to this member's local state.
 async fn word(ground: &Ground, name: &str) -> Option<String> {
     let member = ground.cluster.host(name).unwrap().ports.api.address();
     let path = "/cluster?consistency=local";

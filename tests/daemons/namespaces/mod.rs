@@ -1,8 +1,12 @@
-//! Partitions that drop packets: every host in a network namespace of its own, joined by a bridge; observer,
-//! clients and origin stay outside. One cut for each upgrade to a sound release, judged as the rounds are. All of
-//! them are shorter than the grace for quorum loss: nothing may go back, and nothing is started twice.
+//! Tests rolls under network partitions that drop packets.
 //!
-//! `ROUNDS=n FROM=number` plays as many from there; without them each cut once.
+//! Each host runs in its own network namespace, connected by a bridge. The observer, the clients
+//! and the origin stay outside. Each round rolls a good release with one partition (a cut), and its
+//! trace is checked as in `rounds`. Every partition is shorter than the quorum-loss grace period,
+//! so nothing may be rolled back or started twice.
+//!
+//! `ROUNDS=n FROM=number` runs `n` rounds from that number. By default, each kind of partition runs
+//! once.
 
 mod cuts;
 mod net;
@@ -27,19 +31,21 @@ use crate::rounds::{judged_from_file, number};
 use cuts::{CUTS, Cut, one_leader};
 use net::Net;
 
-/// Each cut once, the last while the database in hand is down.
+/// One round for each kind of partition. The last applies it while the database being updated is
+/// down.
 const ORDINARY: [u64; 4] = [0, 1, 2, 19];
-/// Once through every pair of cut and step.
+/// The number of rounds that covers every pair of partition and step.
 const PLAYED_THAT_COVER: usize = 36;
 
-/// Fields are dropped in their order: first what runs in the network.
+/// A cluster and its network. The fields are dropped in order, so the processes stop before the
+/// network is removed.
 struct Place {
     ground: Ground,
     net: Net,
 }
 
 impl Place {
-    /// `None`, said loudly, where there are no namespaces.
+    /// Prints a skip message and returns `None` if network namespaces are unavailable.
     async fn new() -> Option<Self> {
         let net = Net::lay(&NAMES)?;
         let installed = Recipe::sound("1.0.0");
@@ -56,14 +62,15 @@ impl Place {
     }
 }
 
-/// What a number plays: consecutive ones meet every pair of cut and step, as four and nine have no factor in common.
+/// Derives a round from its number. Consecutive numbers cover every pair of partition and step,
+/// because 4 and 9 are coprime.
 fn drawn(number: u64) -> (Cut, Script) {
     let script = Script::of(number);
     let script = Script {
         release: Kind::Sound,
         trouble: Trouble::CutOff,
         whose: Whose::Leader,
-        // All are staged at once.
+        // All nodes stage at the same time.
         passed: match script.step {
             Step::Staging => 0,
             _ => Random::new(number).below(NAMES.len() as u64),
@@ -113,7 +120,7 @@ async fn cuts() {
     assert!(tally.runs > 0);
 }
 
-/// Plays one; its violations.
+/// Runs one round and returns its violations.
 async fn one(place: &mut Place, number: u64, tally: &mut Tally) -> Vec<String> {
     let (cut, script) = drawn(number);
     let (name, step) = (cut.name(), script.step);
@@ -153,7 +160,8 @@ async fn one(place: &mut Place, number: u64, tally: &mut Tally) -> Vec<String> {
         .collect()
 }
 
-/// A sound release, and no outage that counts: each database is started once, and nothing goes back.
+/// Checks what the trace rules do not: with a good release and a short outage, each database starts
+/// once and nothing is rolled back.
 fn beside_rules(played: &Played) -> Vec<String> {
     let mut bad = played.troubles.clone();
     if !played.struck {

@@ -1,5 +1,6 @@
-//! A network of the test's own: a namespace for each host, whose one link leads to a bridge in the namespace of
-//! this process. What is cut here is dropped: nobody is told, and no connection is reset.
+//! A private test network. Each host has a network namespace with one link to a bridge in this
+//! process's namespace. A partition drops packets silently, so senders get no error and no
+//! connection is reset.
 
 use std::fs::{self, File, OpenOptions};
 use std::net::Ipv4Addr;
@@ -8,21 +9,23 @@ use std::process::Command;
 use rustix::fs::{FlockOperation, flock};
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 
-/// So many runs at once on one machine have a network each.
+/// Maximum number of concurrent test networks on one machine.
 const NETS_MAX: u8 = 8;
-/// One place for everybody, as the names are: a directory for temporary files may be another for each.
+/// A fixed path, because namespace names are machine-wide and the temporary directory may differ
+/// between runs.
 const LOCKS: &str = "/run/aegis-updates-test-nets";
-/// In each network, this process's own address.
+/// The last octet of this process's address in each network.
 const HERE: u8 = 254;
-/// The link of a host, within its namespace.
+/// The name of a host's link inside its namespace.
 const LINK: &str = "eth0";
-/// A link address that nobody has.
+/// A MAC address that no interface has.
 const NOBODY: &str = "02:00:00:00:00:01";
-/// A supervisor may start one more database between a look and its end; a few laps always suffice.
+/// A supervisor may start another database between the listing and the kill. A few passes always
+/// suffice.
 const LAPS_MAX: u32 = 100;
 
-/// Taken away when dropped, which must be after what runs in it has ended. What a run leaves that was killed is
-/// taken away by the next: a number whose lock is free belongs to nobody alive.
+/// A test network. Dropping it removes it, so stop its processes first. If a run is killed, the
+/// next run cleans up, because an unlocked network number has no live owner.
 #[derive(Debug)]
 pub struct Net {
     number: u8,
@@ -31,7 +34,8 @@ pub struct Net {
 }
 
 impl Net {
-    /// `None`, said loudly, where this machine or user cannot.
+    /// Creates the network. Prints a skip message and returns `None` without root or the required
+    /// tools.
     pub fn lay(hosts: &[&str]) -> Option<Self> {
         let there = |tool: &str| Command::new(tool).arg("-V").output().is_ok();
         if !(geteuid().is_root() && there("ip") && there("nsenter")) {
@@ -46,7 +50,7 @@ impl Net {
         };
         match net.raise() {
             Ok(()) => Some(net),
-            // Root of a container may be nobody here.
+            // Root in a container may lack the required capability.
             Err(why) if why.contains("not permitted") => {
                 println!("skipped: needs root (network namespaces)");
                 None
@@ -55,9 +59,9 @@ impl Net {
         }
     }
 
-    /// Where hosts reach this process.
+    /// Returns the address at which the hosts reach this process.
     pub fn here(&self) -> Ipv4Addr {
-        // Of the range for measuring networks (RFC 2544), which is nobody's real one.
+        // The benchmarking range of RFC 2544, which real networks do not use.
         Ipv4Addr::new(198, 18, self.number, HERE)
     }
 
@@ -67,8 +71,8 @@ impl Net {
         Ipv4Addr::new(198, 18, self.number, place)
     }
 
-    /// The command through which a process is started in a host's namespace; it becomes that process. Files,
-    /// mounts and process ids stay those of everybody.
+    /// Returns the command prefix that executes a program in a host's network namespace. Files,
+    /// mounts and PIDs remain shared.
     pub fn enter(&self, host: &str) -> Vec<String> {
         let namespace = namespace(self.number, host);
         vec![
@@ -77,13 +81,13 @@ impl Net {
         ]
     }
 
-    /// Nothing reaches the host or leaves it any more.
+    /// Drops all packets to and from the host.
     pub fn cut_off(&self, host: &str) {
         ip(&["link", "set", &device(self.number, host), "down"]).unwrap();
     }
 
-    /// What the first sends to the second gets lost; the other way nothing changes. A route to nowhere would tell
-    /// the sender at once: so it goes to a link address that nobody has.
+    /// Drops the packets from `from` to `to`, in that direction only. They are sent to an unused
+    /// MAC address, because a blackhole route would return an error to the sender.
     pub fn drop_way(&self, from: &str, to: &str) {
         let (namespace, address) = (namespace(self.number, from), self.address(to).to_string());
         let to_nobody = ["lladdr", NOBODY, "nud", "permanent", "dev", LINK];
@@ -91,7 +95,7 @@ impl Net {
         ip(&[&cut[..], &to_nobody[..]].concat()).unwrap();
     }
 
-    /// Everything gets through again.
+    /// Removes all partitions.
     pub fn heal(&self) {
         for host in &self.hosts {
             let namespace = namespace(self.number, host);
@@ -101,7 +105,7 @@ impl Net {
         }
     }
 
-    /// One of the kernel's counters of a host's network, as `Udp:` and `NoPorts` name it.
+    /// Reads a counter from the host's `/proc/net/snmp`, such as `NoPorts` of the protocol `Udp:`.
     pub fn counter(&self, host: &str, protocol: &str, name: &str) -> u64 {
         let [enter, namespace] = self.enter(host).try_into().unwrap();
         let mut command = Command::new(enter);
@@ -115,7 +119,7 @@ impl Net {
         value.parse().unwrap()
     }
 
-    /// Everything of it that the machine lists.
+    /// Returns the names of the network's namespaces and devices.
     pub fn names(&self) -> Vec<String> {
         let hosts = self.hosts.iter();
         let of = |host: &String| [namespace(self.number, host), device(self.number, host)];
@@ -152,7 +156,7 @@ impl Drop for Net {
     }
 }
 
-/// The first number that nobody uses. Whatever was left under any such number is taken away.
+/// Locks the first unused network number, and removes the leftovers of every unused one.
 fn lease() -> (u8, File) {
     let mut first = None;
     for number in 0..NETS_MAX {
@@ -189,12 +193,12 @@ fn remove(number: u8) {
         let _ = ip(&["netns", "delete", &name]);
     }
     for name in listed(&["-brief", "link"], &device(number, "")) {
-        // Gone with its other end is as good.
+        // The device may already have been deleted together with its peer.
         let _ = ip(&["link", "delete", &name]);
     }
 }
 
-/// Daemons, supervisors and databases of a test that was killed.
+/// Kills the daemons, supervisors and databases that a killed test left in the namespace.
 fn end_all_in(namespace: &str) {
     for _ in 0..LAPS_MAX {
         let pids = ip(&["netns", "pids", namespace]).unwrap_or_default();
@@ -204,7 +208,7 @@ fn end_all_in(namespace: &str) {
             return;
         }
         for pid in pids {
-            // Gone already is as good.
+            // The process may already have exited.
             let _ = kill_process(pid, Signal::KILL);
         }
         std::thread::yield_now();
@@ -215,7 +219,7 @@ fn namespace(number: u8, host: &str) -> String {
     format!("aegis-updates-test-{number:02}-{host}")
 }
 
-/// The kernel allows fifteen letters.
+/// Returns a device name, which the kernel limits to 15 characters.
 fn device(number: u8, host: &str) -> String {
     format!("aegupd{number:02}{host}")
 }

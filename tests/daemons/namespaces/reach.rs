@@ -1,4 +1,5 @@
-//! The network itself: what is cut is dropped, what is not gets through, and nothing of it is left behind.
+//! Tests the test network itself: partitions drop packets, other paths keep working, and nothing is
+//! left behind.
 
 use std::net::UdpSocket;
 use std::process::Command;
@@ -7,7 +8,7 @@ use super::net::Net;
 use crate::stage::PATIENCE;
 use crate::support::wait::wait_until;
 
-/// Nobody listens there: whoever a datagram reaches counts it.
+/// No process listens on this port, so each datagram increments the receiver's `NoPorts` counter.
 const PORT: u16 = 9;
 
 #[tokio::test]
@@ -41,7 +42,8 @@ async fn gets_through(net: &Net, from: &str, to: &str) {
     wait_until(PATIENCE, &what, async || arrived(net, to) > before).await;
 }
 
-/// Nothing that one host sends reaches another: not before what this process sends later has arrived there.
+/// Returns whether a datagram from `from` to `to` is lost, that is, has not arrived by the time two
+/// later ones from this process have.
 pub async fn is_dropped(net: &Net, from: &str, to: &str) -> bool {
     let before = arrived(net, to);
     send(net, from, to);
@@ -62,12 +64,12 @@ fn send(net: &Net, from: &str, to: &str) {
     let [enter, namespace] = net.enter(from).try_into().unwrap();
     let word = format!("echo > /dev/udp/{}/{PORT}", net.address(to));
     let mut command = Command::new(enter);
-    // A refusal would be a way of being told; whether it arrives is asked there.
+    // The send must succeed even in a partition. Delivery is checked at the receiver.
     let sent = command.args([&namespace, "bash", "-c", &word]).status();
-    assert!(sent.unwrap().success(), "{from} was told");
+    assert!(sent.unwrap().success(), "{from} got a send error");
 }
 
-/// Which of these are there.
+/// Returns those of `names` that exist as a namespace or device.
 fn present(names: &[String]) -> Vec<String> {
     let output = |arguments: &[&str]| {
         let output = Command::new("ip").args(arguments).output();

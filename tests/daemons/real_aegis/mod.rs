@@ -35,6 +35,7 @@ const SEEDED_MODELS: [Model; 5] = [
     Model::Vault,
 ];
 
+/// Three daemons with real Aegis servers behind HAProxy, and the writes acknowledged so far.
 struct Scene {
     cluster: Cluster,
     balancer: Haproxy,
@@ -43,6 +44,8 @@ struct Scene {
     written: Written,
 }
 
+/// Returns the prebuilt server of this version. If a prerequisite is missing, panics in CI and
+/// otherwise returns `None`.
 fn server(version: &str) -> Option<Release> {
     let root = std::env::var_os("TESTED_AEGIS").filter(|_| rustix::process::geteuid().is_root());
     let Some(root) = root.filter(|_| Haproxy::is_here()) else {

@@ -1,4 +1,4 @@
-//! Rolls and rollbacks that run in CI.
+//! Rolls and rollbacks of the real Aegis server under writes. These tests run in CI.
 
 use std::fs;
 

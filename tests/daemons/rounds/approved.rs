@@ -1,5 +1,5 @@
-//! A round's plan that two people must approve. Its maker tries to begin it before each has, so that a cluster which let
-//! it would leave that in the record.
+//! Starts a round's plan with two required approvals. The creator tries to execute the plan before
+//! each approval, so the trace would show it if the cluster allowed that.
 
 use aegis_updates::base::ids::PlanId;
 use aegis_updates_testbed::cluster::Cluster;
@@ -34,7 +34,7 @@ pub async fn begin(cluster: &Cluster, release: &Release, body: &Value, key: &str
         format!("/plans/{plan}/approvals"),
     );
     for (person, name) in people.iter().zip(&names) {
-        // Whatever comes of these two is judged from the journal.
+        // The results of these two requests are checked through the journal.
         let _ = api.post("/execute", &execute, name, PATIENCE).await;
         let approval = person.signs(cluster, plan, 1, release).await;
         let _ = person
@@ -45,7 +45,7 @@ pub async fn begin(cluster: &Cluster, release: &Release, body: &Value, key: &str
     api.begin_plan(body, key).await.unwrap()
 }
 
-/// What is typed after this round, and the next one, need nobody's yes.
+/// Removes the scope, so that later commands and rounds need no approval.
 pub async fn end(cluster: &Cluster) {
     told(cluster, "n1", &["--yes", "scope", "remove", "shop"]).await;
 }

@@ -1,4 +1,4 @@
-//! What everybody saw of a round, gathered into its record.
+//! Collects the observations of a round into its trace.
 
 use aegis_updates_testbed::read_back::read_back;
 use aegis_updates_testbed::releases::Release;
@@ -9,6 +9,7 @@ use super::play::{REST_WITHIN, Watchers};
 use crate::stage::PATIENCE;
 use crate::support::wait::wait_until;
 
+/// Stops the monitors, reads back the acknowledged writes, and builds the trace.
 pub async fn gather(
     ground: &Ground,
     watchers: Watchers,
@@ -23,7 +24,7 @@ pub async fn gather(
     let back = read_back(&log.acknowledged, &ground.cluster.databases()).await;
     let traffic = Traffic::of(&log, &back);
     let mut journal = watchers.journal;
-    // What was read before counts all the same.
+    // If this read fails, the records read earlier are still used.
     let _ = journal.read_on().await;
     let seen = watchers.observer.finish().await;
     let mut tape = Tape {

@@ -1,4 +1,5 @@
-//! The cluster of the rounds: members behind doors that can be cut, and an origin that can be hostile.
+//! A cluster for fault injection. Each member is behind a TCP proxy, so that the links between
+//! members can be cut or delayed.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -17,18 +18,20 @@ use crate::support::release::reference_node;
 pub struct Ground {
     pub cluster: Cluster,
     pub links: Links,
-    /// Daemons that ended by themselves and were started again, as systemd would.
+    /// How often a daemon exited on its own and was restarted, as systemd would do.
     pub restarts: u32,
-    /// One more host that lies ready to join.
+    /// An extra host that is prepared to join.
     pub guest: Option<Host>,
     doors: Vec<Door>,
 }
 
 pub const GUEST: &str = "n4";
 
-/// Wider than the demo's where a busy machine could fail a sound release, or hide a drain from the balancer.
+/// Longer than the demo's timings where a busy machine could fail a good release or make the
+/// balancer miss a drain.
 pub const TIMINGS: Timings = Timings {
-    // As members in one zone have it. An answer that takes longer than most of it is lost.
+    // The value for members in one zone. A response that takes most of this interval counts as
+    // lost.
     heartbeat: Millis(200),
     drain_grace: Millis(1_500),
     verify: Millis(20_000),
@@ -69,7 +72,7 @@ impl Ground {
         ground
     }
 
-    /// Of a cluster whose members reach one another directly.
+    /// Wraps a cluster whose members connect to each other directly.
     pub fn without_doors(cluster: Cluster) -> Self {
         Self {
             cluster,
@@ -80,17 +83,17 @@ impl Ground {
         }
     }
 
-    /// Tells the doors whose process is whose.
+    /// Gives the proxies the daemons' current PIDs, by which they identify a connection's sender.
     pub fn know(&self) {
         let hosts = self.cluster.hosts.iter();
         let pids = hosts.filter_map(|host| Some((host.name.clone(), host.daemon_pid()?)));
         self.links.know(pids.collect::<BTreeMap<_, _>>());
     }
 
-    /// Makes one more host ready, behind a door like the others, with what they run.
+    /// Prepares an extra host, with a proxy and the release that the other hosts run.
     pub async fn invite(&mut self) {
         let cluster = &self.cluster;
-        // What one before left.
+        // Remove what an earlier round left behind.
         let _ = std::fs::remove_dir_all(cluster.directory().join(GUEST));
         let mut host = Host::new(cluster.directory(), GUEST).unwrap();
         let door = self.links.door(GUEST, host.ports.members.socket());
@@ -105,7 +108,7 @@ impl Ground {
         self.guest = Some(host);
     }
 
-    /// The members' hosts, and the one that may become one: what is looked at.
+    /// Returns the hosts to observe: the members and the extra host.
     pub fn looked_at(&self) -> impl Iterator<Item = &Host> {
         self.cluster.hosts.iter().chain(&self.guest)
     }
@@ -115,7 +118,7 @@ impl Ground {
     }
 
     pub async fn kill(&mut self, name: &str) {
-        // Ended already is as good.
+        // The daemon may already have exited.
         let _ = self.cluster.host_mut(name).unwrap().kill().await;
     }
 
@@ -124,7 +127,7 @@ impl Ground {
         self.know();
     }
 
-    /// The same, with something more in its environment.
+    /// Starts a daemon with additional environment variables.
     pub async fn start_with(&mut self, name: &str, environment: &[(&str, String)]) {
         let mut command = self.cluster.tools.command();
         command.envs(environment.iter().map(|(name, value)| (name, value)));
@@ -132,7 +135,7 @@ impl Ground {
         self.know();
     }
 
-    /// Starts daemons that ended by themselves again, as systemd would.
+    /// Restarts the daemons that exited on their own, as systemd would.
     pub async fn restart_ended(&mut self) {
         for name in self.cluster.names() {
             let ended = self.cluster.host_mut(&name).unwrap().ended();

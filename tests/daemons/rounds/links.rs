@@ -1,5 +1,6 @@
-//! A TCP proxy before each member's listener: links between members can be cut one way or both, delayed and
-//! broken. Who connects is told by the socket's owner, since the traffic is encrypted.
+//! A TCP proxy in front of each member's peer listener. It can block links in one or both
+//! directions, delay them, and close their connections. The traffic is encrypted, so the sender is
+//! identified by the process that owns the socket.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -15,28 +16,29 @@ use tokio::sync::OnceCell;
 use tokio::task::{JoinHandle, JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep};
 
-/// Between two looks at a link that is cut.
+/// How often a blocked link checks whether it has been healed.
 const LAP: Duration = Duration::from_millis(10);
-/// A connection that is so old is one that members keep.
+/// A connection older than this is assumed to be long-lived.
 const LASTS: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 struct Rules {
-    /// From, to.
+    /// The blocked directions, as (from, to).
     cut: BTreeSet<(String, String)>,
     delay: Duration,
-    /// Grows when every connection is to break.
+    /// Incremented to close all current connections.
     broken: u64,
-    /// The daemons' processes, by node.
+    /// The daemon PID of each node.
     pids: BTreeMap<String, u32>,
 }
 
+/// A handle to the fault settings that all proxies share.
 #[derive(Debug, Clone, Default)]
 pub struct Links {
     rules: Arc<Mutex<Rules>>,
 }
 
-/// One member's front door. Dropping it closes it.
+/// The proxy of one member. Dropping it closes its listener and connections.
 #[derive(Debug)]
 pub struct Door {
     pub address: SocketAddr,
@@ -50,7 +52,7 @@ impl Drop for Door {
 }
 
 impl Links {
-    /// Opens a door before `to`, which listens at `behind`.
+    /// Starts a proxy for the member `to`, which listens at `behind`.
     pub fn door(&self, to: &str, behind: SocketAddr) -> Door {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         listener.set_nonblocking(true).unwrap();
@@ -58,7 +60,7 @@ impl Links {
         let listener = tokio::net::TcpListener::from_std(listener).unwrap();
         let (links, to) = (self.clone(), to.to_owned());
         let task = tokio::spawn(async move {
-            // Dropped with the task, and the connections with it.
+            // Aborting the task drops this set, which closes the connections.
             let mut links_through = JoinSet::new();
             while let Ok((stream, from)) = listener.accept().await {
                 let link = Link {
@@ -78,7 +80,7 @@ impl Links {
         self.rules().pids = pids;
     }
 
-    /// Nothing goes from the first to the second of each pair any more.
+    /// Blocks traffic from the first node of each pair to the second.
     pub fn cut(&self, pairs: impl IntoIterator<Item = (String, String)>) {
         self.rules().cut.extend(pairs);
     }
@@ -87,12 +89,12 @@ impl Links {
         self.rules().delay = by;
     }
 
-    /// Breaks every connection once.
+    /// Closes all current connections.
     pub fn break_all(&self) {
         self.rules().broken += 1;
     }
 
-    /// Everything goes through as it should.
+    /// Removes all blocks and delays.
     pub fn heal(&self) {
         let mut rules = self.rules();
         rules.cut.clear();
@@ -104,7 +106,7 @@ impl Links {
     }
 }
 
-/// One connection through a door.
+/// One connection through a proxy.
 #[derive(Debug, Clone)]
 struct Link {
     links: Links,
@@ -120,7 +122,7 @@ impl Link {
             return;
         };
         for stream in [&near, &far] {
-            // Without it small packets wait; the link works all the same.
+            // Ignore errors: without TCP_NODELAY the link is only slower.
             let _ = stream.set_nodelay(true);
         }
         let (near_in, near_out) = near.into_split();
@@ -132,7 +134,7 @@ impl Link {
         }
     }
 
-    /// `inward`: from the peer to the member behind the door.
+    /// Copies bytes in one direction. `inward` means from the peer to the proxied member.
     async fn pass(&self, mut from: OwnedReadHalf, mut to: OwnedWriteHalf, inward: bool) {
         let mut buffer = vec![0; 64 * 1024];
         loop {
@@ -155,7 +157,8 @@ impl Link {
     async fn until_broken(&self, broken: u64) {
         let (mut looked_among, since) = (BTreeMap::new(), Instant::now());
         while self.links.rules().broken == broken {
-            // Before any cut: then it would make an answer late on the links that are not cut.
+            // Identify the sender in advance. Doing it during a partition would delay responses on
+            // links that are not blocked.
             let pids = self.links.rules().pids.clone();
             if pids != looked_among && since.elapsed() > LASTS {
                 self.sender().await;
@@ -165,7 +168,8 @@ impl Link {
         }
     }
 
-    /// Reading the table of sockets takes long on a busy machine, and must hold up no other link.
+    /// Returns the node that opened the connection. The lookup runs on a blocking thread, because
+    /// reading the socket table is slow on a busy machine and must not stall other links.
     async fn sender(&self) -> Option<&String> {
         let find = async || {
             let (port, pids) = (self.peer.port(), self.links.rules().pids.clone());
@@ -191,7 +195,7 @@ impl Link {
     }
 }
 
-/// The node whose daemon holds the socket with this local port.
+/// Returns the node whose daemon owns the socket with this local port.
 fn owner(port: u16, pids: &BTreeMap<String, u32>) -> Option<String> {
     let table = fs::read_to_string("/proc/net/tcp").ok()?;
     let inode = table.lines().skip(1).find_map(|line| {

@@ -1,4 +1,4 @@
-//! What befalls a host's machine: its disk stalls or takes no more files, its clock jumps.
+//! Host-level faults: slow syncs, a read-only data directory, and clock jumps.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,17 +13,17 @@ use super::script::Trouble;
 use super::strike::answers;
 use crate::support::strace::{self, Strace};
 
-/// How long each sync takes, in strace's microseconds, and for how long they do.
+/// The strace option that delays each sync, in microseconds.
 const SYNCS_STALL: &str = "inject=fsync,fdatasync:delay_enter=1500000";
 const STALLED: Duration = Duration::from_millis(7_000);
 const MOUNTS_MAX: u32 = 50;
 const READ_ONLY: Duration = Duration::from_millis(4_000);
-/// An hour and ten years, either way; the last is the right time again.
+/// Clock offsets of an hour and ten years in both directions. The last restores the real time.
 const JUMPS: [&str; 5] = ["+3600", "-3600", "+315360000", "-315360000", "+0"];
 const BETWEEN_JUMPS: Duration = Duration::from_millis(2_000);
 pub const FAKETIME: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketime.so.1";
 
-/// What this machine would need for the trouble and has not.
+/// Returns the tool or privilege that the fault needs and this machine lacks, if any.
 pub fn lacks(trouble: Trouble) -> Option<&'static str> {
     match trouble {
         Trouble::Stall if !strace::is_here() => Some("strace"),
@@ -33,7 +33,7 @@ pub fn lacks(trouble: Trouble) -> Option<&'static str> {
     }
 }
 
-/// Every sync of the daemon takes long.
+/// Delays every sync of the daemon for a while.
 pub async fn stall(ground: &Ground, name: &str) {
     let host = ground.cluster.host(name).unwrap();
     let Some(pid) = host.daemon_pid() else {
@@ -48,11 +48,12 @@ pub async fn stall(ground: &Ground, name: &str) {
     strace.end().await;
 }
 
-/// A directory over which itself is mounted, for reading only; taken away when dropped.
+/// A read-only bind mount of a directory over itself. Dropping it unmounts it.
 struct Over(PathBuf);
 
 impl Over {
-    /// Anew when a file was opened for writing between the two mounts: the second is refused then.
+    /// Retries, because the read-only remount fails if a file was opened for writing after the bind
+    /// mount.
     fn mount(directory: &Path) -> Result<Self, String> {
         let path = directory.to_str().unwrap();
         let mut tries = 0;
@@ -71,7 +72,7 @@ impl Over {
 
 impl Drop for Over {
     fn drop(&mut self) {
-        // Lazily: what was opened through it stays open.
+        // Unmount lazily, so that files opened through the mount stay open.
         let _ = Command::new("umount").arg("-l").arg(&self.0).status();
     }
 }
@@ -86,8 +87,9 @@ fn mount(arguments: &[&str]) -> Result<(), String> {
     Err(format!("mount {arguments:?}: {said}"))
 }
 
-/// Nothing new can be opened for writing below the daemon's directory. What it has open it may still write,
-/// or it ends by the first write that fails and is started again with the disk as it was.
+/// Makes the daemon's data directory read-only for a while. The daemon can still write to files
+/// that are already open. If it exits on a failed write, it is restarted once the directory is
+/// writable again.
 pub async fn read_only(ground: &mut Ground, name: &str) -> Result<(), String> {
     let data = ground.cluster.host(name).unwrap().directory.join("updater");
     let over = Over::mount(&data)?;
@@ -97,7 +99,7 @@ pub async fn read_only(ground: &mut Ground, name: &str) -> Result<(), String> {
     answers(ground, name).await
 }
 
-/// The daemon's wall clock jumps under it, again and again.
+/// Runs the daemon under libfaketime, and makes its wall clock jump several times.
 pub async fn clock(ground: &mut Ground, name: &str) -> Result<(), String> {
     let offset = ground.cluster.host(name).unwrap().directory.join("offset");
     let jump = |to: &str| fs::write(&offset, to).unwrap();

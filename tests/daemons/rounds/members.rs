@@ -1,5 +1,5 @@
-//! Members that come and go while a plan moves: one more host, one that is taken out, and one that comes up
-//! again under the id that was taken from it.
+//! Membership changes during a plan: adding a host, removing a host, and restarting a removed host
+//! under its old ID.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -18,15 +18,15 @@ use super::strike::answers;
 use crate::stage::{self, PATIENCE};
 
 const LAP: Duration = Duration::from_millis(100);
-/// Several of the longest elections.
+/// How long a removed host runs under its old ID. Several times the longest election timeout.
 const UNDER_OLD_ID: Duration = Duration::from_secs(8);
-/// What a member answers to whoever is none.
+/// The error that a member returns to a non-member.
 const REFUSED: &str = "not a member of this cluster; if this host was removed";
-/// How `serve` ends on a store that must not be used.
+/// The exit status of `serve` if its store must not be used.
 const STORAGE: &str = "exit status: 70";
 
-/// The guest joins, and its daemon answers. When the group takes it in is the group's affair: not while a
-/// slot is held.
+/// Joins the extra host, and waits until its daemon responds. The cluster adds it later, when no
+/// node holds a slot of the disruption budget.
 pub async fn added(ground: &mut Ground) -> Result<(), String> {
     let guest = ground.guest.take().ok_or("nobody was invited")?;
     ground.cluster.hosts.push(guest);
@@ -35,7 +35,7 @@ pub async fn added(ground: &mut Ground) -> Result<(), String> {
     answers(ground, GUEST).await
 }
 
-/// The guest was taken in by now, is taken out again, and nothing of it runs on.
+/// Waits until the extra host is a learner, then removes it and kills its processes.
 pub async fn leave(ground: &mut Ground) -> Result<(), String> {
     let taken_in = granted(async || {
         let learners = count(ground, "learners").await?;
@@ -52,8 +52,9 @@ pub async fn leave(ground: &mut Ground) -> Result<(), String> {
     Ok(())
 }
 
-/// Whom to take out: not the node in hand, not the host that holds the CA's key, and the leader only where
-/// nobody else is left; it hands over when it is stopped or removed.
+/// Chooses the node to remove. It is never the node being updated or the first host, which holds
+/// the CA key. The leader is the last choice; it transfers leadership when it is stopped or
+/// removed.
 pub fn leaver(ground: &Ground, in_hand: &str, leads: Option<&str>) -> String {
     let names = ground.cluster.names();
     let mut free: Vec<String> = names
@@ -65,7 +66,8 @@ pub fn leaver(ground: &Ground, in_hand: &str, leads: Option<&str>) -> String {
     free.swap_remove(0)
 }
 
-/// Taken out while its daemon runs, as soon as that is granted, and joined anew; since when it was out.
+/// Removes a running member as soon as the cluster allows it, and rejoins it. Returns the time of
+/// the removal.
 pub async fn removed(ground: &mut Ground, observer: &Observer, name: &str) -> Result<u64, String> {
     remove(ground, name).await?;
     let from_ms = ground.cluster.tools.clock.now_ms();
@@ -73,7 +75,8 @@ pub async fn removed(ground: &mut Ground, observer: &Observer, name: &str) -> Re
     Ok(from_ms)
 }
 
-/// Stopped, taken out, and started with the directory that it had: it is refused, and joins anew.
+/// Stops and removes a member, checks that it is rejected with its old data directory, and rejoins
+/// it.
 pub async fn old_id(ground: &mut Ground, observer: &Observer, name: &str) -> Result<(), String> {
     let stopped = ground.cluster.host_mut(name).unwrap().stop().await;
     stopped.map_err(|why| why.to_string())?;
@@ -83,7 +86,8 @@ pub async fn old_id(ground: &mut Ground, observer: &Observer, name: &str) -> Res
     refused
 }
 
-/// It is told that it is no member, nobody gets an answer of the cluster from it, and the group is as it was.
+/// Starts a removed member. Checks that it logs the rejection, serves no cluster reads, and changes
+/// neither the membership nor the leader.
 async fn under_old_id(ground: &mut Ground, name: &str) -> Result<(), String> {
     let log = ground.cluster.host(name).unwrap().daemon_log();
     let said_before = fs::read_to_string(&log).unwrap_or_default().len();
@@ -126,7 +130,8 @@ async fn under_old_id(ground: &mut Ground, name: &str) -> Result<(), String> {
     .map_err(|why| format!("{name} under its old id: {why}"))
 }
 
-/// A term that was opened since, other than by a handoff before the leader's own node was taken.
+/// Describes a term opened since `begin` for any reason other than a leadership transfer before the
+/// leader's own update.
 fn moved_for_nothing(journal: &Journal, begin: usize) -> Option<String> {
     let since = || journal.records[begin..].iter();
     let opened = since().filter(|record| matches!(record.fact, Fact::TermOpened { .. }));
@@ -144,7 +149,8 @@ fn moved_for_nothing(journal: &Journal, begin: usize) -> Option<String> {
         .next()
 }
 
-/// Everything of it ends, its directory is emptied, and it joins as somebody new who gets the vote again.
+/// Kills the host's processes, deletes its data directory, joins it as a new member, and waits
+/// until it is a voter.
 async fn anew(ground: &mut Ground, observer: &Observer, name: &str) -> Result<(), String> {
     ground.kill(name).await;
     let host = ground.cluster.host(name).unwrap();
@@ -185,7 +191,7 @@ async fn join(ground: &Ground, name: &str) -> Result<(), String> {
         "--join-token-file",
         &file,
     ];
-    // The same joiner with the same token may ask again.
+    // The same host may retry with the same token.
     granted(async || {
         let output = host.run(ground.cluster.tools.command(), &arguments).await;
         let output = output.map_err(|why| why.to_string())?;
@@ -198,7 +204,7 @@ async fn join(ground: &Ground, name: &str) -> Result<(), String> {
     .await
 }
 
-/// Asks the others for it until they grant it.
+/// Asks another member to remove the node, and retries until that succeeds.
 async fn remove(ground: &Ground, name: &str) -> Result<(), String> {
     let mut others = ground.cluster.hosts.iter();
     let other = others.find(|host| host.name != name).unwrap();
@@ -206,7 +212,7 @@ async fn remove(ground: &Ground, name: &str) -> Result<(), String> {
     let path = format!("/cluster/members/{name}");
     let mut answers = BTreeSet::new();
     let done = granted(async || {
-        // An answer that was lost may have been a yes.
+        // An earlier request may have succeeded even though its response was lost.
         if !members(ground).await?.contains(name) {
             return Ok(());
         }
@@ -237,8 +243,8 @@ async fn count(ground: &Ground, role: &str) -> Result<usize, String> {
     Ok(answer[role].as_array().map_or(0, Vec::len))
 }
 
-/// Asks until it is granted: within the bound of a plan, since a change waits for the slot that is held. The
-/// last refusal when it never was.
+/// Retries until `ask` succeeds, and returns the last error on a timeout. The timeout is that of a
+/// whole plan, because a membership change waits for any node that is being updated.
 async fn granted(mut ask: impl AsyncFnMut() -> Result<(), String>) -> Result<(), String> {
     let end = Instant::now() + REST_WITHIN;
     loop {

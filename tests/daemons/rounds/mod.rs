@@ -1,7 +1,10 @@
-//! Rounds: an upgrade of three databases under traffic while something goes wrong, all drawn from a number; the
-//! record that an outside observer wrote of it is judged, live and again from its file by another process.
+//! Randomized fault-injection rounds.
 //!
-//! `ROUNDS=n FROM=number` plays as many from there; without them two, chosen to differ.
+//! Each round updates three databases under traffic while one fault is injected. The release, the
+//! fault and its timing are derived from the round's number. External observers write a trace,
+//! which is checked against the invariants both in memory and after it is read back from its file.
+//!
+//! `ROUNDS=n FROM=number` runs `n` rounds from that number. By default, two dissimilar rounds run.
 
 mod approved;
 mod evidence;
@@ -29,12 +32,14 @@ use ground::{Ground, TIMINGS};
 use play::play;
 use script::{BAD, Kind, Script, TROUBLES, Trouble};
 
-/// A member cut off while a sound release rolls, and a daemon killed while a bad one fails.
+/// The default rounds: a partition while a good release rolls, and a killed daemon while a bad
+/// release fails.
 const ORDINARY: [u64; 2] = [3, 286];
-/// One cause may have hundreds.
+/// A single cause can produce hundreds of violations.
 const VIOLATIONS_SHOWN: usize = 5;
-/// Once through every pair of trouble and step: from here on every trouble must have come so often. Under a
-/// bad release a plan may end before the step is reached.
+/// The number of rounds that covers every pair of fault and step. A run this long must inject each
+/// fault at least `MIN_INJECTIONS` times. The minimum is low because a bad release may end the plan
+/// before the step is reached.
 const ROUNDS_THAT_COVER: usize = 198;
 const TROUBLES_MIN: usize = 3;
 
@@ -63,15 +68,16 @@ async fn rounds() {
             println!("  behind the tests' own balancer, HAProxy skipped: needs haproxy");
             script.haproxy = false;
         }
-        // Daemons that HAProxy has asked miss it, and say so.
+        // Daemons that HAProxy has polled warn when it is gone, so a round without it needs a new
+        // cluster.
         let mut ground = match present.take_if(|(_, asked)| script.haproxy || !*asked) {
             Some((ground, _)) => ground,
             None => Ground::new(TIMINGS).await,
         };
         let bad = one(&mut ground, &script, &mut tally).await;
-        // What does not obey a stop would be in the way of every round after.
+        // A database that ignores SIGTERM would block every later round.
         let stubborn = script.release == Kind::IgnoreTerm;
-        // Whoever came back as somebody new was left out by the plan, and runs what the others do not.
+        // The plan skipped the node that rejoined as a new member, so it runs a different release.
         let uneven = script.trouble == Trouble::OldId;
         if bad.is_empty() && !stubborn && !uneven {
             present = Some((ground, script.haproxy));
@@ -87,10 +93,13 @@ async fn rounds() {
     let lacking = tally.lacking();
     assert!(tally.violations.is_empty(), "{:#?}", tally.violations);
     assert!(tally.runs > 0);
-    assert!(lacking.is_empty(), "too little was met: {lacking:?}");
+    assert!(
+        lacking.is_empty(),
+        "faults injected too rarely: {lacking:?}"
+    );
 }
 
-/// Plays one; its violations.
+/// Runs one round and returns its violations.
 async fn one(ground: &mut Ground, script: &Script, tally: &mut Tally) -> Vec<String> {
     let played = play(ground, script).await;
     let path = record_path(script.seed);
@@ -138,7 +147,7 @@ async fn one(ground: &mut Ground, script: &Script, tally: &mut Tally) -> Vec<Str
     bad
 }
 
-/// What `cargo xtask demo --check` would find.
+/// Returns the violations in a saved trace, as `cargo xtask demo --check` would.
 pub fn judged_from_file(path: &Path) -> Vec<String> {
     rules::violations(&Tape::read(path).unwrap())
 }
@@ -160,12 +169,13 @@ struct Tally {
     violations: Vec<String>,
     faults: BTreeMap<&'static str, usize>,
     covered: BTreeMap<String, usize>,
-    /// Troubles that came, each with the step at which they did.
+    /// The pairs of fault and step that were injected.
     pairs: BTreeSet<(&'static str, &'static str)>,
 }
 
 impl Tally {
-    /// The troubles that came too seldom in a run that is long enough, and that this machine can make.
+    /// Returns the faults that this machine supports but that were injected too rarely. Empty for a
+    /// short run.
     fn lacking(&self) -> Vec<&'static str> {
         if self.runs < ROUNDS_THAT_COVER {
             return Vec::new();

@@ -1,4 +1,5 @@
-//! What the operator of a round orders: a release at its origin, a plan that is begun, and the rollback.
+//! The operator's actions in a round: publishing a release, starting its plan, and requesting the
+//! rollback.
 
 use std::fs;
 
@@ -26,8 +27,10 @@ pub fn described(plan: PlanId, release: &Release, script: &Script) -> Plan {
     }
 }
 
+/// Publishes the round's release, with any fault at the origin, and returns it with the plan's
+/// request body.
 pub async fn publish(ground: &Ground, script: &Script) -> (Release, Value) {
-    // Only grows, so that no round is a downgrade of one before.
+    // The plan number only grows, so no round is a downgrade of an earlier one.
     let count = ground.cluster.api.get("/plans?limit=1", PATIENCE).await;
     let last = count.unwrap()["plans"][0]["id"].as_str().map(str::to_owned);
     let number = last.map_or(0, |id| id.parse::<PlanId>().unwrap().0);
@@ -60,7 +63,7 @@ pub async fn publish(ground: &Ground, script: &Script) -> (Release, Value) {
         _ => json!("20s"),
     };
     if !script.release.is_sound() {
-        // What never becomes healthy need not be waited for as long as what may.
+        // Use short deadlines for a release that will not become healthy.
         deadlines["start"] = json!("6s");
         deadlines["verify"] = json!("6s");
     }
@@ -77,7 +80,8 @@ pub async fn execute(ground: &Ground, script: &Script, release: &Release, body: 
     }
 }
 
-/// The plan that leads back, or why there is none. A refusal that may pass is given its time.
+/// Requests a rollback, and returns its plan or the error. Retries rejections that may be
+/// transient.
 pub async fn take_back(ground: &Ground, script: &Script, plan: PlanId) -> Result<PlanId, String> {
     let (mut tries, end) = (0, Instant::now() + PATIENCE);
     wait_for(2 * PATIENCE, "the rollback is answered", async || {

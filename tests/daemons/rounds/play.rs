@@ -1,5 +1,5 @@
-//! One round from its first request to its last: traffic, plan, trouble, rest, the rollback, and the record of
-//! it all.
+//! Runs one round: starts traffic and a plan, injects the fault, waits for the plan to settle,
+//! optionally rolls back, and builds the trace.
 
 use std::time::Duration;
 
@@ -31,13 +31,13 @@ use super::way_out;
 use crate::stage::{self, PATIENCE};
 use crate::support::wait::wait_until;
 
-/// A plan that has not come to rest by then is said to be moving still.
+/// A plan that has neither ended nor paused after this long is recorded as still running.
 pub const REST_WITHIN: Duration = Duration::from_secs(150);
 const LAP: Duration = Duration::from_millis(60);
-/// Well within the rounds' `drain_grace`.
+/// The interval of HAProxy's agent checks. Well within the rounds' `drain_grace`.
 const AGENT_EVERY: Millis = Millis(250);
 
-/// Everything that looks on while a round is played.
+/// The balancer, the load and the observers that run during a round.
 pub struct Watchers {
     pub front: Box<dyn Front>,
     pub load: Load,
@@ -48,18 +48,18 @@ pub struct Watchers {
     pub from_ms: u64,
 }
 
-/// What became of a round.
+/// The result of a round.
 pub struct Played {
     pub tape: Tape,
-    /// How the plans ended, in their order.
+    /// The final status of each plan, in order.
     pub statuses: Vec<String>,
-    /// What the round could not do, or saw going wrong itself.
+    /// Failures that the round itself detected, apart from the trace rules.
     pub troubles: Vec<String>,
-    /// The trouble came while its plan was moving.
+    /// Whether the fault was injected while the plan was running.
     pub struck: bool,
 }
 
-/// With the script's own trouble.
+/// Runs a round with the script's own fault.
 pub async fn play(ground: &mut Ground, script: &Script) -> Played {
     play_with(ground, script, async |ground, observer, target, sha256| {
         strike(ground, observer, script, target, sha256).await
@@ -67,7 +67,8 @@ pub async fn play(ground: &mut Ground, script: &Script) -> Played {
     .await
 }
 
-/// With `strike` in its place: it is given whom it befalls, and the digest of the release.
+/// Runs a round in which `strike` injects the fault. It receives the target node and the release's
+/// digest.
 pub async fn play_with<Strike>(ground: &mut Ground, script: &Script, strike: Strike) -> Played
 where
     Strike: AsyncFnOnce(&mut Ground, &Observer, &str, &str) -> Result<Fault, String>,
@@ -120,7 +121,7 @@ where
         troubles.extend(watchers.touched(GUEST).await);
     }
     let tape = evidence::gather(ground, watchers, lines, &before).await;
-    // What does not obey a stop is in the way of any release.
+    // A database that ignores SIGTERM blocks every release, so no command can recover it.
     if script.release != Kind::IgnoreTerm {
         troubles.extend(type_what_is_printed(ground, release, before).await);
     }
@@ -132,7 +133,7 @@ where
     }
 }
 
-/// Asks for the rollback of a completed plan; how that ended.
+/// Rolls back a completed plan, and returns the resulting status.
 async fn go_back(
     ground: &mut Ground,
     watchers: &mut Watchers,
@@ -148,7 +149,7 @@ async fn go_back(
         return "back refused".to_owned();
     };
     lines.push(Line::Plan(Plan {
-        // What does not obey a stop is in the way of the release before, too.
+        // A database that ignores SIGTERM also blocks the rollback.
         sound: script.release != Kind::IgnoreTerm,
         harms_clients: false,
         ..described(back, before, script)
@@ -164,13 +165,14 @@ async fn go_back(
 
 async fn guest_leaves(ground: &mut Ground) -> Option<String> {
     match ground.guest.take() {
-        // Its step was never reached.
+        // The fault's step was never reached, so the host never joined.
         Some(_) => None,
         None => members::leave(ground).await.err(),
     }
 }
 
-/// Until all is well, on one of the two; else why not.
+/// Runs the commands that `status` suggests until the cluster is healthy on one of the two
+/// releases. Returns the error if that fails.
 async fn type_what_is_printed(
     ground: &mut Ground,
     release: Release,
@@ -219,7 +221,7 @@ impl Watchers {
         }
     }
 
-    /// Says so when a plan took a node that is part of none.
+    /// Reports a violation if this node, which is in no plan, received a grant.
     async fn touched(&mut self, name: &str) -> Option<String> {
         let facts = self.facts().await;
         let granted = facts
@@ -228,7 +230,7 @@ impl Watchers {
         granted.map(|fact| format!("{name} is in no plan: {fact:?}"))
     }
 
-    /// Facts since the round began; what cannot be read now is read at the next look.
+    /// Returns the facts since the round started. After a failed read, the next call catches up.
     async fn facts(&mut self) -> Vec<Fact> {
         let _ = self.journal.read_on().await;
         let records = self.journal.records[self.begin..].iter();
@@ -247,7 +249,8 @@ async fn front(ground: &Ground, script: &Script) -> Box<dyn Front> {
     Box::new(balancer.await.unwrap())
 }
 
-/// Waits for the step; who is then to be struck. `None`: the plan ended before.
+/// Waits for the script's step, and returns the fault's target node. Returns `None` if the plan
+/// ends first.
 async fn whom(
     ground: &Ground,
     watchers: &mut Watchers,
@@ -295,7 +298,7 @@ async fn whom(
     })
 }
 
-/// The last status of a plan with which it rests.
+/// Returns the plan's latest status if the plan has ended or paused.
 fn ended(facts: &[Fact], plan: PlanId) -> Option<String> {
     let last = facts.iter().rev().find_map(|fact| match fact {
         Fact::PlanStatus { plan: of, to, .. } if *of == plan => Some(to.clone()),
@@ -305,7 +308,7 @@ fn ended(facts: &[Fact], plan: PlanId) -> Option<String> {
     rests.contains(&last.as_str()).then_some(last)
 }
 
-/// Until the plan has ended or waits for somebody, and every host that can lets traffic in.
+/// Waits until the plan has ended or paused, and every host that can be ready is.
 async fn come_to_rest(ground: &mut Ground, watchers: &mut Watchers, plan: PlanId) -> Rest {
     let end = Instant::now() + REST_WITHIN;
     let mut ended_status = None;

@@ -1,11 +1,11 @@
-//! What one round does, all of it from its number: which release, which fault, at which step of which node,
-//! to whom, and whether the upgrade is rolled back afterwards.
+//! Derives a round's parameters from its number: the release, the fault, its step and target, and
+//! whether the update is rolled back afterwards.
 
 use std::fmt;
 
 use aegis_updates::plans::progress::Step;
 
-/// SplitMix64 (Steele, Lea and Flood 2014); the only source of chance in a round.
+/// SplitMix64 (Steele, Lea and Flood 2014), the only source of randomness in a round.
 #[derive(Debug, Clone)]
 pub struct Random(u64);
 
@@ -23,7 +23,7 @@ impl Random {
     }
 }
 
-/// How the release is (F15, F17), or how its origin gives it (F18).
+/// How the release behaves, or how the origin serves it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     Sound,
@@ -34,20 +34,21 @@ pub enum Kind {
     WrongVersion,
     NeverHealthy,
     Flapping,
-    /// Runs as it should and does not obey a stop: the rollback meets it.
+    /// Runs normally but ignores SIGTERM, which affects the rollback.
     IgnoreTerm,
     OriginShort,
     OriginMissing,
     OriginOther,
 }
 
+/// The fault that a round injects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Trouble {
     KillDaemon,
     KillDatabase,
     Freeze,
     FreezeTwo,
-    /// For longer than the grace: the plan is called off.
+    /// Two daemons are frozen for longer than the grace period, which aborts the plan.
     LoseQuorum,
     CutOff,
     CutOneWay,
@@ -61,19 +62,19 @@ pub enum Trouble {
     Stall,
     ReadOnly,
     Clock,
-    /// One more host joins, and leaves when the plans have ended.
+    /// An extra host joins, and leaves after the plans have ended.
     Added,
-    /// A host that was taken out comes up with the directory that it had.
+    /// A removed host starts with its old data directory.
     OldId,
-    /// A host is taken out, and joins as somebody new.
+    /// A host is removed, and joins as a new member.
     Removed,
-    /// The parent of the database is killed, and another must take its place.
+    /// The database's supervisor is killed, and a new one must replace it.
     KillSupervisor,
-    /// Everything of the updater's on a host, as `killall` and out-of-memory killers do it.
+    /// The daemon and the supervisor are both killed, as by `killall` or the OOM killer.
     KillAllOfOurs,
 }
 
-/// Whose host the trouble meets.
+/// The host that the fault targets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Whose {
     InHand,
@@ -81,22 +82,25 @@ pub enum Whose {
     Other,
 }
 
+/// The parameters of one round.
 #[derive(Debug, Clone)]
 pub struct Script {
     pub seed: u64,
     pub release: Kind,
     pub trouble: Trouble,
     pub step: Step,
-    /// Nodes that pass the step before the trouble comes.
+    /// How many nodes pass the step before the fault is injected.
     pub passed: u64,
     pub whose: Whose,
-    /// Rolled back when it was completed.
+    /// Whether to roll back the plan after it completes.
     pub back: bool,
-    /// Clients come through HAProxy, where the machine has it; never in the rounds of CI.
+    /// Whether clients connect through HAProxy, if it is installed. Never set in the rounds that CI
+    /// runs.
     pub haproxy: bool,
-    /// Two people must approve the plan, and meanwhile snapshots are taken and the cache is invalidated.
+    /// Whether the plan needs two approvals, and runs alongside state snapshots and cache
+    /// invalidations.
     pub maintained: bool,
-    /// The release has a point of no return, so the way back must be refused.
+    /// Whether the release has a point of no return, so that its rollback must be rejected.
     pub irreversible: bool,
 }
 
@@ -139,8 +143,8 @@ pub const TROUBLES: [Trouble; 22] = [
 ];
 
 impl Script {
-    /// Consecutive numbers walk through every pair of trouble and step: 22 troubles have no factor in common with
-    /// nine steps.
+    /// Consecutive seeds cover every pair of fault and step, because 22 faults and 9 steps are
+    /// coprime.
     pub fn of(seed: u64) -> Self {
         let troubles = TROUBLES.len() as u64;
         let steps = Step::OF_ROLL.len() as u64;
@@ -157,14 +161,14 @@ impl Script {
             1 => Whose::Leader,
             _ => Whose::Other,
         };
-        // A bad release comes no further than the first node, and all are staged at once.
+        // A bad release gets no further than the first node, and all nodes stage at the same time.
         let passed = match random.below(3) {
             passed if release.is_sound() && step != Step::Staging => passed,
             _ => 0,
         };
         let back = random.below(100) < 70;
         let back = (release == Kind::IgnoreTerm || back) && trouble.keeps_backups();
-        // A fence would refuse the token of whoever joins.
+        // A state snapshot's write fence would reject the creation of the join token.
         let joins = matches!(trouble, Trouble::Added | Trouble::OldId | Trouble::Removed);
         let ends_well = release == Kind::Sound && !trouble.may_fail_plan();
         Self {
@@ -183,7 +187,7 @@ impl Script {
 }
 
 impl Kind {
-    /// In the text form of the reference node; `None`: nothing is wrong with the file.
+    /// Returns the reference node's name for the fault, or `None` if the binary itself is good.
     pub const fn fault(self) -> Option<&'static str> {
         match self {
             Self::SlowHealth => Some("slow-health=500"),
@@ -202,7 +206,7 @@ impl Kind {
         matches!(self, Self::Sound | Self::SlowHealth | Self::IgnoreTerm)
     }
 
-    /// It takes a database away that has let clients in.
+    /// Whether the database exits after it has started to serve clients.
     pub const fn harms_clients(self) -> bool {
         matches!(self, Self::DiesSoon)
     }
@@ -236,12 +240,13 @@ impl Trouble {
         }
     }
 
-    /// Who joins anew has nothing to go back to.
+    /// Whether all hosts keep their previous binary. A host that rejoins loses it, and cannot roll
+    /// back.
     pub const fn keeps_backups(self) -> bool {
         !matches!(self, Self::OldId | Self::Removed)
     }
 
-    /// Whether a plan whose release is sound may fail by it.
+    /// Whether this fault may fail a plan even if its release is good.
     pub const fn may_fail_plan(self) -> bool {
         matches!(
             self,

@@ -1,4 +1,5 @@
-//! The troubles themselves: each is done to a host, lasts a while, and is over.
+//! Injects the faults of the rounds. Each fault is applied to a host, lasts for a while, and is
+//! then removed.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -22,9 +23,9 @@ use crate::support::wait::wait_for;
 
 /// Longer than the longest election and a permit's lease.
 const FROZEN: Duration = Duration::from_millis(5_000);
-/// Shorter than the grace for quorum loss, with an election after it.
+/// Shorter than the quorum-loss grace period, including the election that follows.
 const TWO_FROZEN: Duration = Duration::from_millis(2_500);
-/// Longer than the grace.
+/// Longer than the quorum-loss grace period.
 const QUORUM_LOST: Duration = Duration::from_millis(8_500);
 const CUT: Duration = Duration::from_millis(4_000);
 const DOWN: Duration = Duration::from_millis(1_500);
@@ -32,10 +33,10 @@ const SICK: Duration = Duration::from_millis(2_500);
 const DELAY: Duration = Duration::from_millis(40);
 const BREAK_EVERY: Duration = Duration::from_millis(700);
 const BREAKS: u32 = 5;
-/// Beyond what the daemon has open already.
+/// How many more file descriptors the daemon may open under the lowered limit.
 const DESCRIPTORS_LEFT: u64 = 3;
 
-/// Does it to `target`, from beginning to end.
+/// Injects the script's fault at `target`, and returns its trace entry once the fault is over.
 pub async fn strike(
     ground: &mut Ground,
     observer: &Observer,
@@ -49,7 +50,7 @@ pub async fn strike(
     let others = names.into_iter().filter(|name| name != target);
     let others: Vec<String> = others.collect();
     match script.trouble {
-        // Until it is out it is a member like any other.
+        // The fault starts only when the member has been removed.
         Trouble::Removed => from_ms = members::removed(ground, observer, target).await?,
         _ => act(ground, observer, script.trouble, target, &others, sha256).await?,
     }
@@ -132,13 +133,13 @@ async fn act(
         Trouble::Clock => machine::clock(ground, target).await?,
         Trouble::Added => members::added(ground).await?,
         Trouble::OldId => members::old_id(ground, observer, target).await?,
-        // Done by itself, since it begins when it is granted.
+        // Handled by the caller, which needs the time of the removal.
         Trouble::Removed => {}
     }
     Ok(())
 }
 
-/// Between two lives of the database nobody is its parent.
+/// Kills the database's supervisor. Does nothing while no database process is running.
 fn kill_supervisor(ground: &Ground, observer: &Observer, name: &str) {
     let directory = &ground.cluster.host(name).unwrap().directory;
     let database = observer.record().running(name).map(|it| it.life.pid);
@@ -176,7 +177,7 @@ pub fn both_ways(from: &str, others: &[String]) -> Vec<(String, String)> {
     pairs
 }
 
-/// Something happens to what the members say to one another.
+/// Injects a fault into the network between the members.
 async fn on_the_way(ground: &Ground, trouble: Trouble, target: &str, others: &[String]) {
     match trouble {
         Trouble::CutOff => cut(ground, both_ways(target, others)).await,
@@ -202,12 +203,12 @@ async fn cut(ground: &Ground, pairs: Vec<(String, String)>) {
     ground.links.heal();
 }
 
-/// The database serves on while its health says that it does not.
+/// Makes the database report unhealthy for a while, although it keeps serving.
 async fn sick(ground: &Ground, name: &str) {
     let address = ground.cluster.host(name).unwrap().ports.database.address();
     let say = async |fault: &str| {
         let body = json!({ "fault": fault });
-        // Between two lives nobody is there to be made sick.
+        // The request fails if the database is being restarted.
         let _ = http::request("POST", &address, "/fault", Some(&body)).await;
     };
     say("never-healthy").await;
@@ -215,10 +216,11 @@ async fn sick(ground: &Ground, name: &str) {
     say("none").await;
 }
 
+/// Flips one bit of the host's staged binary.
 fn flip(ground: &Ground, name: &str, sha256: &str) {
     let directory = &ground.cluster.host(name).unwrap().directory;
     let path = directory.join("updater/artifacts").join(sha256);
-    // Not there yet, or used already: then nothing is flipped.
+    // Do nothing if the file is not staged yet or has already been used.
     if let Ok(mut bytes) = fs::read(&path)
         && let Some(last) = bytes.last_mut()
     {
@@ -227,7 +229,7 @@ fn flip(ground: &Ground, name: &str, sha256: &str) {
     }
 }
 
-/// No file more than it has open, for a while.
+/// Lowers the daemon's file descriptor limit for a while, to just above its current use.
 async fn descriptors(ground: &mut Ground, name: &str) -> Result<(), String> {
     let Some(pid) = ground.cluster.host(name).unwrap().daemon_pid() else {
         return Ok(());
@@ -240,13 +242,14 @@ async fn descriptors(ground: &mut Ground, name: &str) -> Result<(), String> {
     };
     let before = prlimit(process, Resource::Nofile, few).map_err(|why| why.to_string())?;
     sleep(CUT).await;
-    // A daemon that ended by it is started again, with the limit of its parent.
+    // If the daemon exited, it is restarted with the limit inherited from this process.
     let _ = prlimit(process, Resource::Nofile, before);
     ground.restart_ended().await;
     answers(ground, name).await
 }
 
-/// A member that comes up with nothing where its data was must not take part; its own disk comes back.
+/// Starts a member without its data directory and checks that it exits, then restores the
+/// directory.
 async fn wiped(ground: &mut Ground, name: &str) -> Result<(), String> {
     ground.kill(name).await;
     let data = ground.cluster.host(name).unwrap().directory.join("updater");
@@ -276,15 +279,15 @@ async fn wait_for_end(ground: &mut Ground, name: &str) -> Result<(), String> {
     Err(format!("{name} went on without its data directory"))
 }
 
-/// Waits until the member answers, starting what ended by itself.
+/// Waits until the member's API responds.
 pub async fn answers(ground: &mut Ground, name: &str) -> Result<(), String> {
     let answered = ground.cluster.answers(name).await;
     answered.map_err(|error| error.to_string())
 }
 
-/// The node whose daemon leads, as soon as somebody does.
+/// Waits for a leader and returns its node name.
 pub async fn leader(ground: &Ground) -> String {
-    wait_for(PATIENCE, "somebody leads", async || {
+    wait_for(PATIENCE, "a leader is elected", async || {
         ground.cluster.leader().await.ok()
     })
     .await

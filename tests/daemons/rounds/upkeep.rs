@@ -1,5 +1,5 @@
-//! What goes on beside a maintained round's plan and its trouble: snapshots under writes, and a cached value that is
-//! invalidated again and again. Nothing is judged here; what was answered goes into the record.
+//! Background activity for some rounds: state snapshots under writes, and repeated invalidation of
+//! a cached value. The responses are only recorded here, and checked later as part of the trace.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,7 +20,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use crate::snapshots::write;
 use crate::stage::PATIENCE;
 
-/// Slow enough to leave the administrator's share of requests to those who watch the round.
+/// Slow enough to leave most of the administrator's rate limit to the round's monitors.
 const LAP: Duration = Duration::from_millis(1_000);
 
 pub struct Upkeep {
@@ -39,7 +39,8 @@ impl Upkeep {
         }
     }
 
-    /// What was answered, and what a search for the cluster's secrets finds after all that.
+    /// Stops the activity. Returns the recorded responses and the result of a search for leaked
+    /// secrets.
     pub async fn finish(self, cluster: &Cluster) -> Vec<Line> {
         drop(self.stop);
         let mut lines = self.snapshots.await.unwrap();
@@ -50,7 +51,7 @@ impl Upkeep {
     }
 }
 
-/// For the table of what the rounds met.
+/// Returns the name under which a trace line is counted in the coverage table.
 pub fn counted(line: &Line) -> Option<&'static str> {
     match line {
         Line::Fence { .. } => Some("fences"),
@@ -62,7 +63,7 @@ pub fn counted(line: &Line) -> Option<&'static str> {
     }
 }
 
-/// The body of a success; a member that is in trouble gives none.
+/// Sends a request, and returns the body if it succeeds. Requests to a faulty member may fail.
 async fn ask(
     api: &Api,
     member: &str,
@@ -77,7 +78,8 @@ async fn ask(
     answer.status.is_success().then_some(answer.body)
 }
 
-/// One snapshot after the other, each proposed at the next member. Leaves none open, unless a fence stays up.
+/// Proposes snapshots at each member in turn while writing to all of them. Leaves no snapshot open,
+/// unless a write fence is stuck.
 async fn snapshots(api: Api, plan: PlanId, stop: CancellationToken) -> Vec<Line> {
     let (mut lines, mut fences, mut end) = (Vec::new(), BTreeMap::new(), None);
     for (lap, member) in api.members.iter().cycle().enumerate() {
@@ -118,7 +120,8 @@ async fn snapshots(api: Api, plan: PlanId, stop: CancellationToken) -> Vec<Line>
     lines
 }
 
-/// Every member is given a value, one of them is told that it was changed, and all are asked before and after.
+/// Repeatedly caches a value on every member, invalidates it through one, and reads it before and
+/// after.
 async fn cache(api: Api, plan: PlanId, clock: Clock, stop: CancellationToken) -> Vec<Line> {
     let (key, mut lines) = (format!("row-{plan}"), Vec::new());
     let path = format!("/cache/{key}");

@@ -1,5 +1,5 @@
-//! After a round that did not end well somebody types what the program prints, until all is well: the words of
-//! `status`, carried out by the program itself at one of the hosts.
+//! Recovers the cluster after a failed round by running the commands that `status` suggests, until
+//! the cluster is healthy.
 
 use aegis_updates::api::summary::{Summary, Verdict};
 use aegis_updates::decision::waiting::WaitKind;
@@ -9,9 +9,9 @@ use super::ground::Ground;
 use super::play::REST_WITHIN;
 use crate::stage::{HASTE, PATIENCE};
 
-/// More words than any state needs.
+/// More commands than any recovery needs.
 const TYPED_MAX: usize = 5;
-/// The version on which all ended; or what was typed in vain.
+/// Returns the version that the nodes end up on, or an error that lists the commands tried.
 pub async fn walk(ground: &Ground) -> Result<String, String> {
     let mut typed: Vec<String> = Vec::new();
     loop {
@@ -52,7 +52,7 @@ pub async fn walk(ground: &Ground) -> Result<String, String> {
     }
 }
 
-/// When no plan moves any more, and whoever was about to be well by itself is.
+/// Waits until no plan is running and nodes have had time to recover automatically.
 async fn at_rest(ground: &Ground) -> Result<Summary, String> {
     let end = Instant::now() + REST_WITHIN;
     let mut ill_since: Option<Instant> = None;

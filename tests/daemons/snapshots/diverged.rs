@@ -1,4 +1,5 @@
-//! Members that hold other records than the rest: one is named, and with two the fence stays up for as long as it may.
+//! Tests state snapshots when members' states have diverged. One diverged member is reported. With
+//! two there is no majority, so the write fence stays up until it times out.
 
 use std::time::Duration;
 
@@ -15,13 +16,14 @@ use super::{clients, ended, fence, judged, propose, write};
 use crate::stage::{self, PATIENCE, told, typed};
 use crate::support::wait::wait_until;
 
-/// At each member: so many times so many at once, which is just what one token may send in a burst.
+/// Each member receives `BATCHES` times `AT_ONCE` writes, which is exactly one token's burst limit.
 const BATCHES: usize = 10;
 const AT_ONCE: usize = 10;
-/// Between two writes that wait for the fence to come down.
+/// Delay between writes while waiting for the fence to be lifted.
 const LAP: Duration = Duration::from_millis(50);
 
-/// As from bad memory, before the row was written: no checksum of the store can tell.
+/// Flips a bit in a member's stored state. As with a memory error before the write, the store's
+/// checksums stay valid.
 async fn flip(cluster: &mut Cluster, name: &str, bit: u8) {
     told(cluster, name, &["scope", "show", "shop"]).await;
     let host = cluster.host_mut(name).unwrap();
@@ -40,7 +42,7 @@ async fn flip(cluster: &mut Cluster, name: &str, bit: u8) {
     told(cluster, name, &["scope", "show", "shop"]).await;
 }
 
-/// A hundred writes that are all refused, then more until one is acknowledged.
+/// Sends a hundred writes that must all be fenced, then keeps writing until one is acknowledged.
 async fn writes_through_the_fence(api: &Api, host: usize) -> Vec<Line> {
     let nth = |number| write(api, &api.members[0], format!("w-{host}-{number}"));
     let mut lines = Vec::new();
@@ -82,7 +84,8 @@ async fn a_flipped_bit_is_reported_and_a_fence_refuses_every_write_until_its_bou
     })
     .await;
 
-    // No two agree now, so nothing but time ends the next one, while every member answers.
+    // No two members agree now, so the next snapshot can end only by timing out, although all are
+    // reachable.
     flip(&mut cluster, "n2", 0b100).await;
     let second = propose(&cluster.api, "second").await;
     let each = writers.iter().zip(0..);

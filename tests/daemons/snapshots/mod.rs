@@ -1,4 +1,7 @@
-//! Snapshots on real daemons under writers, judged by the rule for the writer fence.
+//! Tests state snapshots on real daemons under writes.
+//!
+//! While the members compute their digests, a write fence rejects changes to the operator-managed
+//! state. The tests record every write and check the result against invariant I19.
 
 mod diverged;
 mod struck;
@@ -16,7 +19,7 @@ use serde_json::json;
 use crate::stage::PATIENCE;
 use crate::support::wait::wait_for;
 
-/// An administrator who asks only this member, with a share of requests of her own.
+/// Creates an administrator client that calls only this member and has its own rate limit.
 async fn client_of(cluster: &Cluster, host: usize, name: &str) -> Api {
     let id = format!("{name}-{host}");
     let body = json!({ "role": "admin", "id": id });
@@ -32,7 +35,7 @@ async fn clients(cluster: &Cluster, name: &str) -> [Api; 3] {
     [of(0).await, of(1).await, of(2).await]
 }
 
-/// One write of the kind that a fence refuses; `None`: there was no answer.
+/// Sends one write that is subject to the fence. Returns `None` if there was no response.
 pub async fn write(api: &Api, member: &str, token: String) -> Option<Line> {
     let body = json!({ "role": "viewer", "id": token });
     let answer = api.at(member, "POST", "/tokens", Some(&body), None).await;
@@ -64,7 +67,8 @@ fn fence(of: &Snapshot) -> Line {
     }
 }
 
-/// Sets what was seen against the journal; for how many milliseconds the longest fence was up.
+/// Checks the recorded writes and fences against the journal. Returns the longest fence's duration
+/// in milliseconds.
 async fn judged(cluster: &Cluster, lines: Vec<Line>) -> u64 {
     let mut journal = Journal::new(cluster.api.clone());
     journal.read_on().await.unwrap();

@@ -1,5 +1,5 @@
-//! The leader, or the follower at which a snapshot was proposed, is killed or frozen at each step of it. The links are slow
-//! until then, so that each step lasts long enough to be seen.
+//! Kills or freezes the leader, or the follower that proposed a state snapshot, at each step of the
+//! snapshot. The links are delayed until then, so that each step lasts long enough to be observed.
 
 use std::time::Duration;
 
@@ -22,21 +22,21 @@ use crate::rounds::strike::leader;
 use crate::stage::{self, PATIENCE};
 use crate::support::wait::{wait_for, wait_until};
 
-/// Each way. An answer must still come well within a heartbeat.
+/// The one-way link delay. A response must still arrive well within a heartbeat.
 const DELAY: Duration = Duration::from_millis(25);
 const HEARTBEAT: Millis = Millis(250);
-/// Between two writes at one member.
+/// Delay between two writes to one member.
 const LAP: Duration = Duration::from_millis(60);
-/// A step may pass between two looks; then another snapshot is taken.
+/// A step may pass between two polls, in which case the test takes another snapshot.
 const TRIES_MAX: usize = 20;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Step {
-    /// It is in the log, and waits for the databases' backups.
+    /// The snapshot is in the log, and waits for the database backups.
     Proposed,
-    /// The fence is up, and no member has said what it found.
+    /// The write fence is up, and no member has reported its digest.
     Fenced,
-    /// One has, which is no majority.
+    /// One member has reported its digest, which is not a majority.
     Approved,
     Committed,
 }
@@ -59,7 +59,7 @@ impl Step {
     }
 }
 
-/// The newest snapshot as this member itself has applied it.
+/// Returns the newest snapshot in this member's local state.
 async fn newest_at(api: &Api) -> Option<Snapshot> {
     let path = "/snapshots?consistency=local";
     let answer = api.at(&api.members[0], "GET", path, None, None).await;
@@ -69,13 +69,14 @@ async fn newest_at(api: &Api) -> Option<Snapshot> {
 
 struct Scene {
     ground: Ground,
-    /// One for each member.
+    /// One client for each member.
     lookers: [Api; 3],
     fences: Vec<Line>,
 }
 
 impl Scene {
-    /// Takes one snapshot, and strikes as soon as the victim shows `step`. `false`: it never did.
+    /// Takes one snapshot, and stops the victim as soon as it shows `step`. Returns `false` if the
+    /// step was missed.
     async fn play(&mut self, victim: Victim, fate: Fate, step: Step) -> bool {
         let leads = leader(&self.ground).await;
         let leads = NAMES.iter().position(|name| *name == leads).unwrap();
@@ -90,7 +91,8 @@ impl Scene {
             .map(|host| api.members[host].clone())
             .into();
         self.ground.links.delay(DELAY);
-        // A client that loses its member asks the next one, under the same key.
+        // If its member goes down, the client retries at the next one with the same idempotency
+        // key.
         let asking = tokio::spawn(async move {
             let body = json!({ "databases": step == Step::Proposed });
             api.post("/snapshots", &body, &id.to_string(), PATIENCE)
@@ -120,7 +122,8 @@ impl Scene {
         is_hit
     }
 
-    /// While the victim is away, a member that is not takes writes again. Only the victim's backup is waited for.
+    /// Asserts that another member accepts writes while the victim is down. The snapshot must also
+    /// commit, unless it is waiting for the victim's backup.
     async fn goes_on_without(&self, third: usize, step: Step) {
         let api = &self.lookers[third];
         let id = SnapshotId(self.fences.len() as u64 + 1);

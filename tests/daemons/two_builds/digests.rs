@@ -1,5 +1,5 @@
-//! What every member says of its state, all along: which build it is, how far it applied, and the digest
-//! of all rows there. Members that say the same index must say the same digest, whatever their build.
+//! Polls every member for its build, its applied log index and the digest of its state. Members at
+//! the same index must report the same digest, whichever build they run.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -13,10 +13,10 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 pub const STATE: &str = "/cluster?consistency=local&digest=true";
-/// A principal may ask each member 50 times a second.
+/// A principal is limited to 50 requests per second on each member.
 const PACE: Duration = Duration::from_millis(120);
 
-/// Somebody who asks all members at once, again and again.
+/// A background task that polls all members concurrently.
 pub struct Asking {
     stop: CancellationToken,
     task: JoinHandle<Vec<Said>>,
@@ -27,17 +27,18 @@ pub struct Said {
     index: u64,
     digest: String,
     member: String,
-    /// The newest cluster version that the build knows.
+    /// The newest cluster version that the build supports.
     build: u64,
 }
 
-/// What comparing them gave.
+/// The result of comparing the samples.
 #[derive(Debug, Default)]
 pub struct Compared {
-    /// Indexes at which two members or more were seen.
+    /// The number of indexes at which at least two members were sampled.
     pub indexes: usize,
-    /// Of those, where members of both builds were.
+    /// How many of those had samples from both builds.
     pub across: usize,
+    /// The samples of each index at which the digests differ.
     pub apart: Vec<Vec<Said>>,
 }
 
@@ -50,7 +51,7 @@ impl Asking {
             while !stopped.is_cancelled() {
                 let members = api.members.iter();
                 let asked = members.map(|member| api.at(member, "GET", STATE, None, None));
-                // A member that is being exchanged does not answer.
+                // A member does not respond while its daemon is being replaced.
                 let answers = join_all(asked).await.into_iter().flatten();
                 said.extend(answers.filter_map(|answer| read(&answer.body)));
                 sleep(PACE).await;

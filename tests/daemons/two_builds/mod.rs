@@ -22,9 +22,9 @@ use self::scene::{Build, Scene};
 use crate::stage::PATIENCE;
 
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];
-/// A node stays in hand long enough for a daemon to be exchanged meanwhile.
+/// Long enough to replace a daemon while one node is being updated.
 const SOAK: Millis = Millis(2_500);
-/// Nothing here is about a database or a quorum that is late; a busy machine gets its time.
+/// Generous, because this test is not about timeouts and the machine may be busy.
 const PATIENT: Millis = Millis(40_000);
 
 #[tokio::test(flavor = "multi_thread")]
@@ -104,7 +104,8 @@ async fn finalize(scene: &mut Scene) {
     for name in NAMES {
         scene.exchange(name, Build::Current).await;
     }
-    // The leader may be new, and hears every host each second.
+    // Retry, because a new leader learns the hosts' versions from reports that arrive once a
+    // second.
     let member = scene.address("n1");
     let ask = json!({});
     let raised = scene
@@ -152,7 +153,8 @@ async fn an_old_daemon_is_refused(scene: &mut Scene) {
     version_is(scene, 2).await;
 }
 
-/// `certain`: the plan was just begun. Later exchanges may meet its end on a quick machine.
+/// Prints the plan's status. If `certain`, the plan has just started and must be in progress. On a
+/// fast machine it may end before the later daemon swaps.
 async fn live(scene: &Scene, plan: &str, certain: bool) {
     let status = scene.status(plan).await.unwrap_or_default();
     println!("{plan} is {status} while a daemon is exchanged");
@@ -162,7 +164,7 @@ async fn live(scene: &Scene, plan: &str, certain: bool) {
         .await;
 }
 
-/// The version is not raised, at whichever member one asks; these are named as the reason.
+/// Asserts that every member rejects `finalize`, and names the `old` members as the reason.
 async fn refused(scene: &Scene, old: &[&str]) {
     for name in NAMES {
         let answer = scene

@@ -1,5 +1,5 @@
-//! A cluster whose daemons are exchanged one by one while plans run, and what every member says when
-//! something is not as it should be.
+//! A cluster whose daemons can be replaced by another build while plans run. A failed assertion
+//! prints every member's state and log.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -17,10 +17,10 @@ use tokio::time::{Instant, sleep};
 use super::digests::STATE;
 use crate::stage::{self, PATIENCE};
 
-/// A plan over all nodes while every daemon is exchanged once, on a machine that has other work.
+/// Time for a plan over all nodes on a busy machine, during which every daemon is replaced once.
 const PLAN_PATIENCE: Duration = Duration::from_secs(240);
 const LAP: Duration = Duration::from_millis(150);
-/// Of a daemon's log, when something is wrong.
+/// How many lines of each daemon's log to print on a failure.
 const LAST_LINES: usize = 40;
 const LIVE: [&str; 3] = ["InProgress", "Paused", "RollingBack"];
 
@@ -28,7 +28,7 @@ pub struct Scene {
     pub cluster: Cluster,
     /// The installed binary. An upgrade replaces it as a package does, so supervisors follow it.
     installed: tempfile::TempDir,
-    /// Daemons that were exchanged for one of another build.
+    /// How many daemons have been replaced so far.
     pub exchanged: usize,
 }
 
@@ -72,7 +72,7 @@ impl Scene {
         }
     }
 
-    /// Ends the daemon of a host as an operator does, and starts the other build in its place.
+    /// Stops a host's daemon gracefully, and starts `build` in its place.
     pub async fn exchange(&mut self, name: &str, build: Build) {
         let ended = self.cluster.host_mut(name).unwrap().stop().await.unwrap();
         let ended = format!("{ended}");
@@ -82,7 +82,8 @@ impl Scene {
         self.exchanged += 1;
     }
 
-    /// Returns once the member answers and all three vote, one of them leading with a quorum.
+    /// Installs and starts `build` on a host. Returns once both the member and the leader report
+    /// that build.
     pub async fn start(&mut self, name: &str, build: Build) {
         build.install(self.installed.path());
         self.cluster.start_daemon(name).unwrap();
@@ -99,7 +100,8 @@ impl Scene {
         self.until(PATIENCE, &what, async |scene| {
             let local = scene.ask(&member, "GET", STATE, None).await?;
             let members = scene.ask(&member, "GET", "/cluster/members", None).await?;
-            // The leader heard it since: until then it knows what the daemon before supported.
+            // Until the leader hears from the new daemon, it reports what the previous one
+            // supported.
             let mut members = members.body["members"].as_array()?.iter();
             let heard =
                 members.any(|one| one["node"] == name && one["supports"]["newest"] == newest);
@@ -112,7 +114,7 @@ impl Scene {
         self.cluster.host(name).unwrap().ports.api.address()
     }
 
-    /// One request to one member.
+    /// Sends one request to one member.
     pub async fn ask(
         &self,
         member: &str,
@@ -124,7 +126,7 @@ impl Scene {
         asked.await.ok()
     }
 
-    /// Asks one member until it gives an answer that will not be another in a moment.
+    /// Repeats a POST to one member until the response is not a 503.
     pub async fn settled(&self, name: &str, path: &str, body: &Value) -> Answer {
         let member = self.address(name);
         let what = format!("POST {path} at {name} is answered");
@@ -135,7 +137,7 @@ impl Scene {
         .await
     }
 
-    /// A plan over these nodes, under way.
+    /// Starts a plan for these nodes, and waits until one of them is being updated.
     pub async fn begin_plan(&mut self, version: &str, nodes: &[&str]) -> String {
         let published = self.cluster.publish(&Recipe::sound(version), version).await;
         let (release, url) = published.unwrap();
@@ -155,7 +157,7 @@ impl Scene {
             (answer.status.is_success() || live).then_some(())
         })
         .await;
-        self.until(PATIENCE, "a node is in hand", async |scene| {
+        self.until(PATIENCE, "a node is being updated", async |scene| {
             let nodes = scene.cluster.api.get("/nodes", PATIENCE).await.ok()?;
             let mut nodes = nodes["nodes"].as_array()?.iter();
             nodes.any(|node| node["in_hand"] == true).then_some(())
@@ -181,7 +183,7 @@ impl Scene {
             .await;
     }
 
-    /// Asks again and again; when it takes too long, every member is heard before this test fails.
+    /// Polls `question` until it returns a value. Panics with diagnostics on a timeout.
     pub async fn until<T>(
         &self,
         patience: Duration,
@@ -194,20 +196,24 @@ impl Scene {
                 return answer;
             }
             if Instant::now() >= end {
-                self.must(false, &format!("waited {patience:?} in vain until {what}"))
-                    .await;
+                self.must(
+                    false,
+                    &format!("timed out after {patience:?} waiting until {what}"),
+                )
+                .await;
             }
             sleep(LAP).await;
         }
     }
 
+    /// Panics with diagnostics unless `holds` is true.
     pub async fn must(&self, holds: bool, what: &str) {
         if !holds {
             panic!("{what}\n{}", self.said().await);
         }
     }
 
-    /// What every member says of itself, and the end of its log.
+    /// Returns every member's local state and the end of its log.
     async fn said(&self) -> String {
         let mut told = String::new();
         for host in &self.cluster.hosts {
