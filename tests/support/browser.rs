@@ -1,4 +1,4 @@
-//! A browser without a screen, told what to do as WebDriver has it.
+//! Controls headless Chrome through WebDriver, for tests of the web page.
 
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
@@ -14,21 +14,23 @@ use super::http::request_within;
 use super::ports::{Port, lease};
 use super::wait::{wait_for, wait_until};
 
-/// On a busy machine it takes long to start.
+/// Generous, because Chrome starts slowly on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(90);
-/// Name, width, height, and pixels to a point.
+/// The name, width, height and device scale factor of each screenshot size.
 const SCREENS: [(&str, u32, u32, u32); 2] = [("phone", 390, 844, 2), ("wide", 1280, 800, 1)];
 
+/// A chromedriver process with one browser session.
 pub struct Browser {
     driver: Child,
     port: Port,
     session: String,
-    /// Its profile, and whatever else it leaves.
+    /// Holds the browser's profile and other temporary files.
     _files: TempDir,
 }
 
 impl Browser {
-    /// `None`: this machine has none. Every name ending in `.example` leads to this machine.
+    /// Starts a browser, or returns `None` if chromedriver is not installed. The browser resolves
+    /// `*.example` to 127.0.0.1.
     pub async fn start() -> Option<Self> {
         let (port, files) = (lease(), TempDir::new().unwrap());
         let mut command = Command::new("chromedriver");
@@ -72,7 +74,8 @@ impl Browser {
         self.post(&path, &body).await.unwrap()
     }
 
-    /// What stands at this place of the page, as soon as it is there and can be used.
+    /// Performs `action` on the element at `xpath`, retrying until the element exists and accepts
+    /// it.
     async fn with(&self, xpath: &str, act: &str, body: Value) {
         let place = json!({ "using": "xpath", "value": xpath });
         wait_for(PATIENCE, xpath, async || {
@@ -107,7 +110,7 @@ impl Browser {
         self.with(&xpath, "value", json!({ "text": text })).await;
     }
 
-    /// Clicks, says why, and confirms.
+    /// Clicks a button, enters a reason in the dialog and confirms it.
     pub async fn act(&self, button: &str, reason: &str) {
         self.click(button).await;
         self.write("reason", reason).await;
@@ -115,13 +118,13 @@ impl Browser {
         self.with(confirm, "click", json!({})).await;
     }
 
-    /// The value of a JavaScript expression.
+    /// Evaluates a JavaScript expression in the page.
     pub async fn value(&self, expression: &str) -> Value {
         let script = json!({ "script": format!("return {expression}"), "args": [] });
         self.say("/execute/sync", script).await
     }
 
-    /// Waits until the page shows these words.
+    /// Waits until the page shows the given text.
     pub async fn reads(&self, words: &str) {
         wait_until(PATIENCE, words, async || {
             let text = self.value("document.body.innerText").await;
@@ -130,7 +133,8 @@ impl Browser {
         .await;
     }
 
-    /// Writes `target/page/STATE-phone.png` and `STATE-wide.png`, of the whole page. None of it may lie beside the screen.
+    /// Writes full-page screenshots to `target/page/STATE-phone.png` and `STATE-wide.png`. Panics
+    /// if the page overflows the screen horizontally.
     pub async fn photograph(&self, state: &str) {
         let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("page");
         std::fs::create_dir_all(&directory).unwrap();
@@ -150,14 +154,14 @@ impl Browser {
             let needed = self.value("document.documentElement.scrollWidth").await;
             assert!(
                 needed.as_u64().unwrap() <= width.into(),
-                "{state} is {needed} wide"
+                "the page for {state} overflows the screen: it is {needed} px wide"
             );
         }
     }
 }
 
 impl Drop for Browser {
-    /// The browser outlives its driver, so their whole group is ended.
+    /// Kills the whole process group, because the browser would outlive chromedriver.
     fn drop(&mut self) {
         let _ = kill_process_group(Pid::from_child(&self.driver), Signal::KILL);
         let _ = self.driver.wait();

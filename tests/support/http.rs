@@ -1,5 +1,5 @@
-//! One HTTP request on a connection of its own: no pool, no redirect, no retry, nothing that could
-//! hide what a server does.
+//! Sends HTTP requests from tests, each on a new connection. There is no pooling, redirect handling
+//! or retrying that could hide a server's behavior.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use http_body_util::Full;
 use hyper::body::Bytes;
 use serde_json::Value;
 
-/// Longer than any answer that a test waits for on purpose.
+/// Longer than any response that a test waits for deliberately.
 const LIMIT: Duration = Duration::from_secs(15);
 
 #[derive(Debug)]
@@ -18,7 +18,7 @@ pub struct Answer {
 }
 
 impl Answer {
-    /// `Null` when the body is not JSON.
+    /// Parses the body as JSON, or returns `Null` if it is not JSON.
     pub fn json(&self) -> Value {
         serde_json::from_slice(&self.body).unwrap_or_default()
     }
@@ -48,7 +48,7 @@ pub async fn request_with(
     answer.map_err(|error| format!("{method} {address}{path}: {error}"))
 }
 
-/// For a server that may take longer.
+/// Like `request`, but with a custom timeout for slow servers.
 pub async fn request_within(
     limit: Duration,
     method: &str,

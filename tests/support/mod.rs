@@ -1,7 +1,10 @@
-//! What the integration tests share: waiting, ports, releases, reference nodes, a hostile origin.
-//! Nothing here knows the product; a test of a product part brings its own helpers.
+//! Helpers that the integration tests share: polling, ports, HTTP requests, reference nodes (the
+//! stand-in database) and their releases, a faulty download server, a browser and `strace`.
+//!
+//! Nothing here depends on the product's code. Helpers for a particular component belong with its
+//! tests.
 
-// Each test executable compiles its own copy of this module and uses a part of it.
+// Each test binary compiles its own copy of this module and uses only part of it.
 #![allow(dead_code)]
 
 pub mod browser;

@@ -1,4 +1,5 @@
-//! Reference nodes as processes of a test: started, asked, signalled, and gone when the test ends.
+//! Runs reference nodes (the stand-in database) as child processes of a test, with helpers to query
+//! and signal them. The processes are killed on drop.
 
 use std::fs::{self, File, OpenOptions};
 use std::path::{Path, PathBuf};
@@ -13,10 +14,11 @@ use super::http::{self, Answer};
 use super::ports::{self, Port};
 use super::wait::{wait_for, wait_until};
 
-/// Generous: the machine may be busy with other tests.
+/// Generous, because the machine may be busy with other tests.
 pub const PATIENCE: Duration = Duration::from_secs(20);
 
-/// Where a node lives and what it is called; outlives its process.
+/// A node's name, port, files and peers. It outlives the node's process, so the node can be
+/// restarted.
 #[derive(Debug)]
 pub struct Place {
     pub id: String,
@@ -28,7 +30,8 @@ pub struct Place {
 }
 
 impl Place {
-    /// A node `id` with its data and log below `root`; peers meet within tenths of a second.
+    /// Sets up the node `id` with its data and log under `root`. Short intervals let peers find
+    /// each other within tenths of a second.
     pub fn new(root: &Path, id: &str) -> Self {
         let directory = root.join(id);
         fs::create_dir_all(&directory).expect("the node's directory can be created");
@@ -45,7 +48,7 @@ impl Place {
         }
     }
 
-    /// Nodes `n1` … that know one another.
+    /// Sets up `count` nodes, named from `n1`, as peers of each other.
     pub fn cluster(root: &Path, count: usize) -> Vec<Self> {
         let mut places: Vec<Self> = (1..=count)
             .map(|number| Self::new(root, &format!("n{number}")))
@@ -62,7 +65,7 @@ impl Place {
         places
     }
 
-    /// The command line that runs `executable` here.
+    /// Returns the node's command-line arguments.
     pub fn arguments(&self) -> Vec<String> {
         let mut arguments = vec![
             "--port".to_owned(),
@@ -78,7 +81,8 @@ impl Place {
         arguments
     }
 
-    /// Starts `executable` here, with the log file as its output, and does not wait.
+    /// Starts `executable` as this node, with its output appended to the log file. Does not wait
+    /// for it to become healthy.
     pub fn start(&self, executable: &Path) -> Node<'_> {
         let open = || -> File {
             OpenOptions::new()
@@ -107,7 +111,7 @@ impl Place {
         Node { place: self, child }
     }
 
-    /// Starts and waits for the first healthy answer.
+    /// Starts the node and waits until it is healthy.
     pub async fn start_healthy(&self, executable: &Path) -> Node<'_> {
         let node = self.start(executable);
         node.place.wait_healthy().await;
@@ -129,7 +133,7 @@ impl Place {
             .is_some_and(|answer| answer.status == 200 && answer.json()["status"] == "healthy")
     }
 
-    /// `None`: nobody answers.
+    /// Requests `/health`. Returns `None` if the node is unreachable.
     pub async fn health(&self) -> Option<Answer> {
         self.get("/health").await
     }
@@ -146,7 +150,7 @@ impl Place {
             .ok()
     }
 
-    /// True when the database acknowledged the write.
+    /// Writes a key and returns whether the database acknowledged it.
     pub async fn put(&self, key: &str, value: &str) -> bool {
         let body = json!({ "key": key, "value": value });
         self.post("/api/v1/kv/keys", &body)
@@ -154,34 +158,35 @@ impl Place {
             .is_some_and(|answer| answer.status == 200)
     }
 
-    /// The value of a key; `None` when there is none or nobody answers.
+    /// Returns the value of a key, or `None` if it is missing or the node is unreachable.
     pub async fn read(&self, key: &str) -> Option<String> {
         let answer = self.get(&format!("/api/v1/kv/keys/{key}")).await?;
         (answer.status == 200).then(|| answer.json()["value"].as_str().map(str::to_owned))?
     }
 
-    /// Makes the running node sick or well.
+    /// Injects or clears a fault in the running node.
     pub async fn set_fault(&self, fault: &str) {
         let answer = self
             .post("/fault", &json!({ "fault": fault }))
             .await
-            .expect("the node answers");
+            .expect("the node responds");
         assert_eq!(
             answer.status,
             200,
-            "the fault {fault} was refused: {}",
+            "the fault {fault} was rejected: {}",
             answer.text()
         );
     }
 
-    /// Established connections to the node's port, as the kernel lists them.
+    /// Counts the established connections to the node's port in `/proc/net/tcp`.
     pub fn connections(&self) -> usize {
         let table = fs::read_to_string("/proc/net/tcp").expect("the connection table can be read");
         let local = format!("0100007F:{:04X}", self.port.number);
         table
             .lines()
             .filter(|line| {
-                // Number, local address, remote address, state; 01 is established.
+                // The fields are number, local address, remote address and state. State 01 is
+                // established.
                 let fields: Vec<&str> = line.split_whitespace().take(4).collect();
                 matches!(fields[..], [_, here, _, "01"] if here == local)
             })
@@ -193,7 +198,7 @@ impl Place {
     }
 }
 
-/// A running process at its place; killed on drop.
+/// A running reference node. Dropping it kills the process.
 #[derive(Debug)]
 pub struct Node<'a> {
     pub place: &'a Place,
@@ -214,7 +219,7 @@ impl Node<'_> {
         kill_process(pid, signal).expect("the node can be signalled");
     }
 
-    /// True while the process has not ended.
+    /// Returns whether the process has not exited yet.
     pub fn is_running(&mut self) -> bool {
         self.child
             .try_wait()
@@ -222,7 +227,8 @@ impl Node<'_> {
             .is_none()
     }
 
-    /// The exit status, when the process ends within `limit`: `Ok(code)` or `Err(signal)`.
+    /// Waits for the process to exit and returns `Ok(code)` or `Err(signal)`, or `None` on a
+    /// timeout.
     pub async fn exit(&mut self, limit: Duration) -> Option<Result<i32, i32>> {
         use std::os::unix::process::ExitStatusExt;
         let status = tokio::time::timeout(limit, self.child.wait())
@@ -236,7 +242,7 @@ impl Node<'_> {
         )
     }
 
-    /// Stops it as a supervisor does and waits for a clean exit.
+    /// Sends SIGTERM, as a supervisor would, and asserts a clean exit.
     pub async fn stop(mut self) {
         self.signal(Signal::TERM);
         assert_eq!(
@@ -247,13 +253,13 @@ impl Node<'_> {
         );
     }
 
-    /// Kills it and waits for its end.
+    /// Sends SIGKILL and waits for the process to exit.
     pub async fn kill(mut self) {
         self.signal(Signal::KILL);
         assert_eq!(self.exit(PATIENCE).await, Some(Err(9)));
     }
 
-    /// The `last_seen` with which this node lists `peer`, when it lists it `Online`.
+    /// Returns this node's `last_seen` value for `peer`, if it lists the peer as `Online`.
     pub async fn sees(&self, peer: &str) -> Option<u64> {
         let answer = self.place.get("/api/v1/cluster/peers").await?.json();
         let found = answer

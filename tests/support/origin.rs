@@ -1,5 +1,6 @@
-//! An origin of artifacts that can be hostile: raw bytes on a socket, since a proper HTTP library
-//! would not let a server end short or drip.
+//! A download server that can misbehave, for testing how releases are fetched. It writes raw bytes
+//! to the socket, because an HTTP library would not let it truncate a response or send it byte by
+//! byte.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -10,41 +11,41 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 
-/// How the origin answers a GET of a file.
+/// How the server responds to a GET of a file.
 #[derive(Debug, Clone)]
 pub enum Mode {
-    /// The file, whole.
+    /// Sends the whole file.
     Honest,
-    /// This status and a short text.
+    /// Returns this status with a short body.
     Status(u16),
-    /// The full length announced, half of the bytes sent, then the connection closed.
+    /// Announces the full length, sends half of the file and closes the connection.
     EndsShort,
-    /// From where it is asked to begin, and after so many bytes the connection closed.
+    /// Honors the start of a `Range` header, and closes the connection after this many bytes.
     BreaksOff(usize),
-    /// The file, whole, and no length announced.
+    /// Sends the whole file without a content length.
     NoLength,
-    /// No length announced, bytes for ever.
+    /// Sends bytes forever, without a content length.
     Endless,
-    /// The full length announced, one byte each `Duration`.
+    /// Announces the full length and sends one byte per interval.
     Drip(Duration),
-    /// A 302 to this location.
+    /// Returns a 302 to this location.
     Redirect(String),
-    /// The file on the first read, other bytes of the same length on every later one.
+    /// Sends the file on the first request, and different bytes of the same length on later ones.
     ChangesContent,
-    /// Accepts the request and never answers.
+    /// Accepts the request and never responds.
     Silent,
 }
 
 #[derive(Debug, Default)]
 struct Shelf {
     files: BTreeMap<String, (Mode, Vec<u8>)>,
-    /// Reads of each path, in the order of arrival.
+    /// The path of each request, in order of arrival.
     reads: Vec<String>,
-    /// Everything that was asked, as it arrived.
+    /// The raw request lines and headers of all requests.
     heard: String,
 }
 
-/// A running origin; stops when dropped.
+/// A running download server. Dropping it stops the server.
 #[derive(Debug)]
 pub struct Origin {
     address: SocketAddr,
@@ -63,12 +64,12 @@ impl Origin {
         let shelf = Arc::new(Mutex::new(Shelf::default()));
         let shared = Arc::clone(&shelf);
         let task = tokio::spawn(async move {
-            // The set ends its connections when this task is dropped.
+            // Aborting this task drops the set, which closes the connections.
             let mut connections = tokio::task::JoinSet::new();
             while let Ok((stream, _)) = listener.accept().await {
                 let shelf = Arc::clone(&shared);
                 connections.spawn(async move {
-                    // The client may hang up on a hostile answer; that is its right.
+                    // The client is free to disconnect from a bad response.
                     let _ = answer(stream, &shelf).await;
                 });
                 while connections.try_join_next().is_some() {}
@@ -81,11 +82,11 @@ impl Origin {
         }
     }
 
-    /// Puts `bytes` at `/name` and returns the URL.
+    /// Serves `bytes` at `/name` in the given mode, and returns the URL.
     pub fn offer(&self, name: &str, bytes: Vec<u8>, mode: Mode) -> String {
         self.shelf
             .lock()
-            .expect("no test panics with the shelf")
+            .expect("the server state is not poisoned")
             .files
             .insert(format!("/{name}"), (mode, bytes));
         self.url(name)
@@ -95,16 +96,16 @@ impl Origin {
         format!("http://{}/{name}", self.address)
     }
 
-    /// How often `/name` was asked for.
+    /// Returns how many times `/name` was requested.
     pub fn reads(&self, name: &str) -> usize {
         let path = format!("/{name}");
-        let shelf = self.shelf.lock().expect("no test panics with the shelf");
+        let shelf = self.shelf.lock().expect("the server state is not poisoned");
         shelf.reads.iter().filter(|read| **read == path).count()
     }
 
-    /// The heads of all requests.
+    /// Returns the request lines and headers of all requests so far.
     pub fn heard(&self) -> String {
-        let shelf = self.shelf.lock().expect("no test panics with the shelf");
+        let shelf = self.shelf.lock().expect("the server state is not poisoned");
         shelf.heard.clone()
     }
 
@@ -127,14 +128,14 @@ async fn answer(stream: TcpStream, shelf: &Mutex<Shelf>) -> std::io::Result<()> 
     let mut head = first.clone();
     while stream.read_line(&mut head).await? > 2 {}
     let asked = first.split(' ').nth(1).unwrap_or_default();
-    // A proxy is asked for the whole URL.
+    // A client that uses this server as a proxy sends the absolute URL.
     let path = match asked.strip_prefix("http://") {
         Some(rest) => rest.find('/').map_or("/", |slash| &rest[slash..]),
         None => asked,
     };
     let path = path.to_owned();
     let (found, earlier) = {
-        let mut shelf = shelf.lock().expect("no test panics with the shelf");
+        let mut shelf = shelf.lock().expect("the server state is not poisoned");
         let earlier = shelf.reads.iter().filter(|read| **read == path).count();
         shelf.reads.push(path.clone());
         shelf.heard.push_str(&head);
@@ -189,7 +190,7 @@ async fn answer(stream: TcpStream, shelf: &Mutex<Shelf>) -> std::io::Result<()> 
     }
 }
 
-/// In its range, if it has one.
+/// Returns the start offset of the request's `Range` header, or 0 if it has none.
 fn asked_from(head: &str) -> usize {
     let head = head.to_ascii_lowercase();
     let range = head.split("range: bytes=").nth(1);

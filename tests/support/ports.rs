@@ -1,4 +1,5 @@
-//! Ports for processes that must be told their port before they start: the demo's leases.
+//! Leases ports for processes that need to know their port before they start. Wraps the testbed's
+//! `Port::lease` and panics on failure.
 
 pub use aegis_updates_testbed::ports::Port;
 

@@ -1,11 +1,12 @@
-//! Releases of the reference node, minted in milliseconds.
+//! Creates releases of the reference node (the stand-in database) with `reference-node mint`, which
+//! takes milliseconds.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use sha2::{Digest, Sha256};
 
-/// A minted executable.
+/// A reference node binary with its version and digest.
 #[derive(Debug, Clone)]
 pub struct Release {
     pub version: String,
@@ -14,7 +15,7 @@ pub struct Release {
     pub sha256: String,
 }
 
-/// What to mint; `fault` in the text form that `reference-node --help` lists.
+/// The parameters of a release. `fault` uses the syntax that `reference-node --help` lists.
 #[derive(Debug, Clone, Default)]
 pub struct Recipe<'a> {
     pub version: &'a str,
@@ -40,8 +41,8 @@ impl<'a> Recipe<'a> {
         }
     }
 
-    /// Mints in a child process: were the file open for writing here while another thread forks, its
-    /// first start would fail with "text file busy".
+    /// Writes the release's binary to `out` from a child process. If this process had the file open
+    /// for writing while another thread forked, starting it would fail with "text file busy".
     pub fn mint(&self, out: &Path) -> Release {
         let mut command = Command::new(reference_node());
         command
@@ -69,14 +70,14 @@ impl<'a> Recipe<'a> {
     }
 }
 
-/// The unminted reference node beside this test's own executable.
+/// Returns the path of the unmodified reference node in this test's target directory.
 pub fn reference_node() -> PathBuf {
     let own = std::env::current_exe().expect("a test knows its own executable");
     // target/<profile>/deps/<test>-<hash> → target/<profile>/examples/reference-node
     let profile = own
         .parent()
         .and_then(Path::parent)
-        .expect("tests lie two levels below the profile directory");
+        .expect("test binaries are two levels below the profile directory");
     let path = profile.join("examples/reference-node");
     assert!(
         path.exists(),
@@ -86,7 +87,7 @@ pub fn reference_node() -> PathBuf {
     path
 }
 
-/// SHA-256 of a file, in hex.
+/// Returns the hex SHA-256 digest of a file.
 pub fn digest_of(path: &Path) -> String {
     let bytes = std::fs::read(path)
         .unwrap_or_else(|error| panic!("cannot read {}: {error}", path.display()));

@@ -1,4 +1,4 @@
-//! strace around a running process: waits until it is attached, and reads what it wrote.
+//! Attaches `strace` to a running process and collects its output.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -17,7 +17,7 @@ pub struct Strace {
     log: PathBuf,
 }
 
-/// False, said loudly, where it is not installed or may not be used.
+/// Returns whether `strace` is installed and permitted. If not, prints the `skipped:` line.
 pub fn is_here() -> bool {
     let found = std::process::Command::new("strace")
         .args(["-o", "/dev/null", "true"])
@@ -32,7 +32,8 @@ pub fn is_here() -> bool {
 }
 
 impl Strace {
-    /// Attached to `pid` and all threads and children that it begins; `None` when that is not allowed here.
+    /// Attaches to `pid`, following its threads and children. Returns `None` if tracing is not
+    /// permitted.
     pub async fn attach(pid: u32, arguments: &[&str], log: &Path) -> Option<Self> {
         let words = log.with_extension("words");
         let stderr = fs::File::create(&words).unwrap();
@@ -70,17 +71,17 @@ impl Strace {
         }
     }
 
-    /// Lets go of the process, if it still lives, and gives what was seen.
+    /// Detaches from the process, if it is still running, and returns the output.
     pub async fn end(mut self) -> String {
         if let Some(pid) = self.child.id().and_then(|pid| Pid::from_raw(pid as i32)) {
-            // Gone already is as good.
+            // `strace` may have exited already.
             let _ = kill_process(pid, Signal::INT);
         }
         self.child.wait().await.unwrap();
         fs::read_to_string(&self.log).unwrap()
     }
 
-    /// Waits until the traced process has ended.
+    /// Waits until the traced process exits, and returns the output.
     pub async fn until_end(mut self) -> String {
         self.child.wait().await.unwrap();
         fs::read_to_string(&self.log).unwrap()

@@ -1,16 +1,16 @@
-//! Waiting for something to become true, as the testbed does; here it panics when the time is over.
+//! Wrappers around the testbed's polling functions that panic on a timeout.
 
 use std::time::Duration;
 
 use aegis_updates_testbed::wait;
 
-/// Asks `predicate` again and again until it is true; panics with `what` after `patience`.
+/// Calls `predicate` until it returns true. Panics with `what` after `timeout`.
 pub async fn wait_until(patience: Duration, what: &str, predicate: impl AsyncFnMut() -> bool) {
     let waited = wait::wait_until(patience, what, predicate).await;
     waited.unwrap_or_else(|why| panic!("{why}"));
 }
 
-/// Asks `question` again and again until it has an answer; panics with `what` after `patience`.
+/// Calls `poll` until it returns a value. Panics with `what` after `timeout`.
 pub async fn wait_for<T>(
     patience: Duration,
     what: &str,

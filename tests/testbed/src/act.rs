@@ -1,4 +1,5 @@
-//! One act of the demo as data: what everybody saw of it, and what it must show.
+//! The result of one scenario, which is one plan run under client load: what was observed and what
+//! was expected. `verdict` compares the two.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,17 +9,18 @@ use super::passes::StepFact;
 use super::read_back::ReadBack;
 use super::record::Record;
 
-/// Everything that is known of one act, from everybody who saw it.
+/// Everything that the journal, the clients, the balancer and the observer recorded during one
+/// scenario.
 #[derive(Debug, Clone)]
 pub struct Act {
     pub name: String,
     pub title: String,
     pub from_ms: u64,
     pub to_ms: u64,
-    /// What the plan ended as.
+    /// The plan's final status.
     pub status: String,
     pub facts: Vec<StepFact>,
-    /// The node whose daemon led when the plan began.
+    /// The node whose daemon was the leader when the plan started.
     pub led_at_start: Option<String>,
     pub connections: u32,
     pub load: load::Log,
@@ -28,25 +30,28 @@ pub struct Act {
     pub expected: Expected,
 }
 
+/// The conditions that a scenario must meet to pass.
 #[derive(Debug, Clone)]
 pub struct Expected {
     pub status: String,
     pub databases: BTreeMap<String, Database>,
-    /// SHA-256 of every executable that may run at any time of the act.
+    /// SHA-256 digests of the binaries that may run at any time during the scenario.
     pub digests_allowed: BTreeSet<String>,
-    /// The nodes that are taken, in whatever order the rules give.
+    /// The nodes that the plan must update or roll back.
     pub taken: BTreeSet<String>,
     pub order: Order,
+    /// How many databases may be unhealthy at the same time.
     pub down_together_max: usize,
     pub failures: Failures,
     pub requests_min: usize,
-    /// Acknowledged, and read back.
+    /// The minimum number of writes that must be acknowledged and read back.
     pub writes_min: usize,
     pub rate_min_per_s: f64,
     pub connections_min: u32,
 }
 
-/// How one database must end, and how often it may have been started within the act.
+/// The expected final state of one database, and how many times it must be started during the
+/// scenario.
 #[derive(Debug, Clone)]
 pub struct Database {
     pub digest: String,
@@ -54,19 +59,21 @@ pub struct Database {
     pub starts: usize,
 }
 
-/// What requests that fail mean for an act.
+/// Whether a scenario tolerates failed requests and lost writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Failures {
-    /// Not one may.
+    /// Any failure fails the scenario.
     None,
-    /// A control run, without what keeps clients from harm: it shows what that is good for.
+    /// Failures are reported but tolerated. This is for control runs, which disable a protection to
+    /// show what it prevents.
     Shown,
 }
 
+/// The required order of node updates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Order {
-    /// Every follower before the node that led at the start, and no node while it leads.
+    /// The initial leader's node is updated last, and no node is updated while it is the leader.
     LeaderLast,
-    /// No node while it leads; for acts in which leadership moves by force.
+    /// No node is updated while it is the leader. This is for scenarios that force a leader change.
     NoneWhileLeading,
 }

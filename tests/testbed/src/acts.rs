@@ -1,4 +1,5 @@
-//! The four acts: what plan each runs, what happens beside it, and what must come of it.
+//! The demo's four scenarios. Each runs one plan on a live cluster, may inject a fault, and defines
+//! the expected result.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,23 +18,23 @@ use aegis_updates::base::ids::PlanId;
 use aegis_updates::plans::deadlines::Deadlines;
 use aegis_updates::plans::strategy::{OnNodeFailure, Strategy};
 
-/// Far below what the load sends in the shortest act.
+/// Far fewer than the load generator sends in the shortest scenario.
 const REQUESTS_MIN: usize = 1_000;
-/// Half of the load writes.
+/// Slightly under half of `REQUESTS_MIN`, because every second request is a write.
 const WRITES_MIN: usize = 400;
-/// Of a step to be entered, staging and handoff included.
+/// How long to wait for a node to enter a step, including staging and a leadership transfer.
 const STEP_PATIENCE: Duration = Duration::from_secs(90);
 
-/// An act that has ended, and the plan that it ran.
+/// A finished scenario and the plan that it ran.
 #[derive(Debug)]
 pub struct Played {
     pub act: Act,
     pub plan: PlanId,
-    /// What ran before; a rollback of the plan goes back to it.
+    /// The release that ran before the plan. A rollback restores it.
     pub before: Release,
 }
 
-/// (a) Every node to `recipe`, followers first, the leader's last.
+/// Scenario a: updates every node to `recipe`, followers first and the leader's node last.
 pub async fn roll(cluster: &mut Cluster, recipe: &Recipe) -> Result<Played, Error> {
     let before = cluster.installed.clone();
     let (release, url) = cluster.publish(recipe, &file_name(recipe)).await?;
@@ -49,7 +50,8 @@ pub async fn roll(cluster: &mut Cluster, recipe: &Recipe) -> Result<Played, Erro
     Ok(Played { act, plan, before })
 }
 
-/// (b) The second node in the order never becomes healthy: both nodes go back.
+/// Scenario b: the release never becomes healthy on the second node, so the first two nodes are
+/// rolled back.
 pub async fn bad_second(cluster: &mut Cluster) -> Result<Played, Error> {
     let before = cluster.installed.clone();
     let order = order(cluster).await?;
@@ -72,17 +74,17 @@ pub async fn bad_second(cluster: &mut Cluster) -> Result<Played, Error> {
     let status = scene.until_ended(cluster).await?;
     let mut expected = expected(cluster, &before, &release, "RolledBack");
     expected.taken = BTreeSet::from([first.clone(), second.clone()]);
-    // The third is never taken, so it does not matter that it leads.
+    // The third node is never updated, so it can remain the leader.
     expected.order = act::Order::NoneWhileLeading;
     for (name, database) in &mut expected.databases {
-        // Forward and back; the third never.
+        // An affected node starts once for the update and once for the rollback.
         database.starts = if expected.taken.contains(name) { 2 } else { 0 };
     }
     let act = scene.end(cluster, status, expected).await?;
     Ok(Played { act, plan, before })
 }
 
-/// (c) The leader's daemon is killed while a node is down, and started again.
+/// Scenario c: kills the leader's daemon while a database is restarting, then restarts the daemon.
 pub async fn leader_killed(cluster: &mut Cluster) -> Result<Played, Error> {
     let before = cluster.installed.clone();
     let recipe = Recipe::sound("1.3.0");
@@ -112,14 +114,15 @@ pub async fn leader_killed(cluster: &mut Cluster) -> Result<Played, Error> {
         .now("demo", &format!("restarted the daemon on {leader}"));
     let status = scene.until_ended(cluster).await?;
     let mut expected = expected(cluster, &release, &before, "Completed");
-    // Leadership was moved by force.
+    // Killing the daemon forced a leader change.
     expected.order = act::Order::NoneWhileLeading;
     cluster.installed = release;
     let act = scene.end(cluster, status, expected).await?;
     Ok(Played { act, plan, before })
 }
 
-/// (d) A finished roll is rolled back by one request, with nothing to download from.
+/// Scenario d: rolls back a completed update with one request, while the download server is
+/// stopped.
 pub async fn taken_back(cluster: &mut Cluster, roll: &Played) -> Result<Played, Error> {
     let (before, release) = (cluster.installed.clone(), roll.before.clone());
     cluster.stop_origin().await;
@@ -138,7 +141,7 @@ pub async fn taken_back(cluster: &mut Cluster, roll: &Played) -> Result<Played, 
     Ok(Played { act, plan, before })
 }
 
-/// The body of `POST /plan`, with the demo's short waits.
+/// Builds the body of `POST /plan` with the cluster's shortened timings.
 pub fn body(
     cluster: &Cluster,
     release: &Release,
@@ -169,7 +172,8 @@ fn strategy(timings: &Timings, on_node_failure: OnNodeFailure) -> Strategy {
     }
 }
 
-/// Every node taken once, and running `release` in the end.
+/// Returns the default expectations: every node is restarted once and ends on `release`. The only
+/// other binary that may run is `other`.
 pub fn expected(cluster: &Cluster, release: &Release, other: &Release, status: &str) -> Expected {
     let database = act::Database {
         digest: release.sha256.clone(),
@@ -196,7 +200,7 @@ pub fn expected(cluster: &Cluster, release: &Release, other: &Release, status: &
     }
 }
 
-/// Followers by name, the leader's node last.
+/// Returns the order of updates: the followers by name, then the leader's node.
 async fn order(cluster: &Cluster) -> Result<Vec<String>, Error> {
     let leader = cluster.leader().await?;
     let mut names = cluster.names();
@@ -204,7 +208,8 @@ async fn order(cluster: &Cluster) -> Result<Vec<String>, Error> {
     Ok(names)
 }
 
-/// Waits until some node's database is being restarted; the node whose daemon leads at that moment.
+/// Waits until any database enters the `Restarting` step, and returns the leader's node at that
+/// moment.
 async fn when_a_node_is_down(scene: &mut Scene) -> Result<String, Error> {
     let restarting = |fact: &StepFact| fact.step == "Restarting";
     let mut failed = None;

@@ -1,5 +1,7 @@
-//! The public HTTP API as an operator with a token uses it: any member will do, and a write carries a
-//! key, so that it may be repeated at another member when one is gone.
+//! A client for the public HTTP API, authenticated with an operator's token.
+//!
+//! `get` and `post` try each member in turn. Writes carry an idempotency key, so they can be
+//! retried safely on another member.
 
 use std::time::Duration;
 
@@ -15,11 +17,13 @@ use super::error::Error;
 use super::wire::{self, Link};
 
 const PREFIX: &str = "/api/v1/updates";
-/// Longer than a write takes that ends as "outcome unknown".
+/// The timeout of one request. It exceeds the time after which a member reports a write as "outcome
+/// unknown".
 const LIMIT: Duration = Duration::from_secs(5);
-/// Pause between two rounds through the members.
+/// The pause after every member has been tried.
 const AGAIN: Duration = Duration::from_millis(100);
 
+/// An API client that fails over between the members of a cluster.
 #[derive(Debug, Clone)]
 pub struct Api {
     /// `host:port` of every member's API.
@@ -33,14 +37,14 @@ pub struct Answer {
     pub body: Value,
 }
 
-/// An answer's body as the API's own type.
+/// Deserializes a response body into one of the API's types.
 pub fn read<T: DeserializeOwned>(body: Value) -> Result<T, Error> {
     serde_json::from_value(body)
         .map_err(|why| Error(format!("failed to parse the response: {why}")))
 }
 
 impl Answer {
-    /// The body of a success; anything else as a sentence.
+    /// Returns the body of a successful response, or an error that names the request `what`.
     pub fn good(self, what: &str) -> Result<Value, Error> {
         if self.status.is_success() {
             return Ok(self.body);
@@ -50,7 +54,7 @@ impl Answer {
         Err(Error(format!("{what} returned {status}: {problem}")))
     }
 
-    /// The outcome is not settled: the same request at another member, or a little later, may settle it.
+    /// Returns whether the request may succeed later or on another member.
     fn is_passing(&self) -> bool {
         matches!(
             self.status,
@@ -65,7 +69,7 @@ impl Api {
         answer.good(&format!("GET {path}"))
     }
 
-    /// `key` names the request for good: repeated, it takes effect once.
+    /// Sends a POST with the idempotency key `key`, so it takes effect once even if it is retried.
     pub async fn post(
         &self,
         path: &str,
@@ -79,7 +83,7 @@ impl Api {
         answer.good(&format!("POST {path}"))
     }
 
-    /// One request to one member, once.
+    /// Sends one request to one member, without retrying.
     pub async fn at(
         &self,
         member: &str,
@@ -116,6 +120,7 @@ impl Api {
         })
     }
 
+    /// Tries the members in turn until one returns a non-retryable response or `timeout` expires.
     async fn anywhere(
         &self,
         method: &str,

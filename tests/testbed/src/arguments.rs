@@ -1,4 +1,4 @@
-//! The command line of the demo. Says nothing of what it shows.
+//! The demo's command-line arguments.
 
 use std::path::PathBuf;
 

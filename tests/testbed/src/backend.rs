@@ -1,5 +1,5 @@
-//! One database behind the balancer: whether it is in rotation, its idle connections, and what is in
-//! flight to it. Which backend a request goes to is decided in balancer.rs.
+//! One database behind the test balancer: whether it is in rotation, its idle connections and its
+//! requests in flight. `balancer` chooses the backend for each request.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -9,13 +9,14 @@ use hyper::StatusCode;
 
 use super::wire::{self, Link};
 
-/// Longer than a busy daemon takes to answer, far shorter than any drain grace.
+/// Longer than a busy daemon takes to respond, but short compared with a production drain grace
+/// period.
 const PROBE_LIMIT: Duration = Duration::from_millis(1_000);
 
-/// More idle connections than the load has clients are never used.
+/// The load generator has fewer clients than this, so more idle connections would never be used.
 const IDLE_MAX: usize = 64;
 
-/// Where a database and the readiness probe beside it are reached, both as `host:port`.
+/// The `host:port` addresses of a database and of its daemon's readiness endpoint.
 #[derive(Debug, Clone)]
 pub struct Address {
     pub name: String,
@@ -23,24 +24,24 @@ pub struct Address {
     pub probe: String,
 }
 
-/// What the daemon beside the database said last.
+/// A daemon's response to `/ready`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Word {
     Ready,
     NotReady,
 }
 
-/// What one look at the probe, and if need be at the database, found.
+/// The result of probing a backend.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Look {
     Said(Word),
-    /// The daemon said nothing that counts; the database was asked instead.
+    /// The daemon returned neither 200 nor 503, so the database was probed directly.
     Silent {
         database_healthy: bool,
     },
 }
 
-/// A change of rotation, with its reason.
+/// A backend entering or leaving rotation, with the reason.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Turn {
     pub in_rotation: bool,
@@ -50,10 +51,12 @@ pub struct Turn {
 #[derive(Debug, Default)]
 struct Inner {
     in_rotation: bool,
+    /// The daemon's most recent readiness response.
     word: Option<Word>,
     idle: Vec<Link>,
 }
 
+/// The balancer's state for one database.
 #[derive(Debug)]
 pub struct Backend {
     pub address: Address,
@@ -61,7 +64,7 @@ pub struct Backend {
     in_flight: AtomicUsize,
 }
 
-/// Counts one request in flight for as long as it lives.
+/// A guard that counts one request as in flight until it is dropped.
 #[derive(Debug)]
 pub struct InFlight<'a>(&'a AtomicUsize);
 
@@ -87,7 +90,7 @@ impl Backend {
         InFlight(&self.in_flight)
     }
 
-    /// An idle connection that is still open, the most recently used first.
+    /// Returns the most recently used idle connection that is still open.
     pub fn take_idle(&self) -> Option<Link> {
         let mut inner = self.inner();
         while let Some(link) = inner.idle.pop() {
@@ -98,7 +101,7 @@ impl Backend {
         None
     }
 
-    /// Keeps a connection for later, or closes it when the backend has left rotation meanwhile.
+    /// Returns a connection to the pool, or closes it if the backend has left rotation.
     pub fn give_back(&self, link: Link) {
         let mut inner = self.inner();
         if inner.in_rotation && link.is_open() && inner.idle.len() < IDLE_MAX {
@@ -106,7 +109,8 @@ impl Backend {
         }
     }
 
-    /// Asks the probe and, when that says nothing that counts, the database itself.
+    /// Probes the daemon's `/ready`, and falls back to the database's `/health` if the daemon is
+    /// unavailable.
     pub async fn look(&self) -> Look {
         match wire::get(&self.address.probe, "/ready", PROBE_LIMIT).await {
             Ok((StatusCode::OK, _)) => Look::Said(Word::Ready),
@@ -120,8 +124,13 @@ impl Backend {
         }
     }
 
-    /// Judges a look: a dead daemon's last word stands, and never means that its database is down.
-    /// Leaving rotation closes the idle connections; one in use is closed when its answer is through.
+    /// Updates the rotation from a probe result and returns the change, if any.
+    ///
+    /// An unavailable daemon does not imply that its database is down. A drained backend stays
+    /// drained, and any other backend follows the database's own health.
+    ///
+    /// Leaving rotation closes the idle connections. A connection in use is closed after its
+    /// response.
     pub fn judge(&self, look: Look) -> Option<Turn> {
         let mut inner = self.inner();
         if let Look::Said(word) = look {
@@ -212,7 +221,7 @@ mod tests {
         ready.judge(gone);
         assert!(
             !ready.in_rotation(),
-            "but not when its database is gone too"
+            "a ready node leaves rotation when its database is down too"
         );
         ready.judge(healthy);
         assert!(ready.in_rotation());

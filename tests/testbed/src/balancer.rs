@@ -1,5 +1,8 @@
-//! The demo's balancer: an HTTP/1.1 reverse proxy that obeys `/ready`, goes round robin, and never
-//! retries. A request that a backend fails is answered 502 and recorded: the client sees it fail.
+//! The built-in test balancer: a round-robin HTTP/1.1 reverse proxy that follows each daemon's
+//! `/ready`.
+//!
+//! It never retries. If a backend fails a request, the balancer records the failure and returns
+//! 502, so the client sees it.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -20,17 +23,18 @@ use super::backend::{Address, Backend};
 use super::clock::Clock;
 use super::wire::Link;
 
-/// The answer's header that names the backend: keys are per node, so the load must know who took one.
+/// The response header that names the backend. Keys are stored per node, so the load generator must
+/// know which node accepted a write.
 pub const BACKEND_HEADER: &str = "x-backend";
 
-/// Between two looks at a backend's readiness.
+/// The interval between readiness probes of a backend.
 const LOOK_EVERY: Duration = Duration::from_millis(150);
 
 const CONNECT_LIMIT: Duration = Duration::from_secs(2);
 const ANSWER_LIMIT: Duration = Duration::from_secs(10);
 const REQUEST_LEN_MAX: usize = 1024 * 1024;
 
-/// Headers that concern one connection only (RFC 9110 §7.6.1), and the length, which is set anew.
+/// Hop-by-hop headers (RFC 9110 §7.6.1), and the content length, which is recomputed.
 const HOP_BY_HOP: [HeaderName; 7] = [
     header::CONNECTION,
     header::CONTENT_LENGTH,
@@ -41,7 +45,7 @@ const HOP_BY_HOP: [HeaderName; 7] = [
     header::UPGRADE,
 ];
 
-/// Something that happened to a backend.
+/// A rotation change or a failed request on one backend.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Event {
     pub at_ms: u64,
@@ -57,7 +61,7 @@ pub enum What {
     Left {
         why: &'static str,
     },
-    /// A client request failed on it.
+    /// A client request failed on this backend.
     Failed {
         why: String,
     },
@@ -71,7 +75,7 @@ struct Shared {
     clock: Clock,
 }
 
-/// A running balancer; everything ends when it is dropped.
+/// A running balancer. Dropping it stops its tasks and closes its connections.
 #[derive(Debug)]
 pub struct Balancer {
     address: SocketAddr,
@@ -80,7 +84,7 @@ pub struct Balancer {
 }
 
 impl Balancer {
-    /// Listens on `listen` and looks at every backend once before it returns.
+    /// Listens on `listen`, and probes every backend once before returning.
     pub async fn start(
         listen: SocketAddr,
         backends: Vec<Address>,
@@ -111,7 +115,7 @@ impl Balancer {
         self.address
     }
 
-    /// Names of the backends that get requests now.
+    /// Returns the names of the backends that currently receive requests.
     pub fn in_rotation(&self) -> Vec<String> {
         let names = self
             .shared
@@ -121,7 +125,7 @@ impl Balancer {
         names.map(|backend| backend.address.name.clone()).collect()
     }
 
-    /// Requests in flight to `name` now; `None`: no such backend.
+    /// Returns the number of requests in flight to `name`, or `None` if there is no such backend.
     pub fn in_flight(&self, name: &str) -> Option<usize> {
         let backend = self
             .shared
@@ -131,7 +135,7 @@ impl Balancer {
         Some(backend.in_flight())
     }
 
-    /// Everything that happened so far, oldest first.
+    /// Returns all events so far, oldest first.
     pub fn events(&self) -> Vec<Event> {
         self.shared
             .events
@@ -187,7 +191,7 @@ impl Shared {
         ready.get(turn.checked_rem(ready.len())?).copied()
     }
 
-    /// One request, to one backend, once.
+    /// Forwards a request to one backend, without retrying.
     async fn forward(&self, request: Request<Incoming>) -> Response<Full<Bytes>> {
         let (head, body) = request.into_parts();
         let body = match Limited::new(body, REQUEST_LEN_MAX).collect().await {
@@ -251,7 +255,7 @@ async fn watch(shared: Arc<Shared>, index: usize) {
 }
 
 async fn accept(listener: TcpListener, shared: Arc<Shared>) {
-    // Dropped with this task, and the connections with it.
+    // Aborting this task drops the set, which closes the connections.
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {
@@ -259,7 +263,7 @@ async fn accept(listener: TcpListener, shared: Arc<Shared>) {
                 Ok((stream, _)) => {
                     connections.spawn(serve(stream, Arc::clone(&shared)));
                 }
-                // Out of descriptors, most likely: it passes, and spinning would not help.
+                // The process is probably out of file descriptors. That is transient, so back off.
                 Err(_) => tokio::time::sleep(LOOK_EVERY).await,
             },
             Some(_) = connections.join_next() => {}
@@ -268,11 +272,11 @@ async fn accept(listener: TcpListener, shared: Arc<Shared>) {
 }
 
 async fn serve(stream: TcpStream, shared: Arc<Shared>) {
-    // Without it small answers may wait for an acknowledgement; the connection works all the same.
+    // Without `TCP_NODELAY` small responses may be delayed, but the connection still works.
     let _ = stream.set_nodelay(true);
     let service =
         service_fn(|request| async { Ok::<_, Infallible>(shared.forward(request).await) });
-    // A client that goes away is its own affair.
+    // A client that disconnects is not an error of the balancer.
     let _ = hyper::server::conn::http1::Builder::new()
         .serve_connection(TokioIo::new(stream), service)
         .await;

@@ -1,4 +1,5 @@
-//! `cargo xtask demo --check FILE`: judges a record of real daemons again, without them.
+//! `cargo xtask demo --check FILE`: checks the invariants on a saved trace, without running any
+//! daemons.
 
 use std::path::Path;
 
@@ -7,6 +8,7 @@ use super::rules;
 use super::tape::Tape;
 use aegis_updates::cli::Exit;
 
+/// Prints the violations of each invariant. Succeeds only if the trace is readable and has none.
 pub fn run(path: &Path) -> Exit {
     let tape = match Tape::read(path) {
         Ok(tape) => tape,

@@ -1,5 +1,5 @@
-//! The one clock of a demo run: Unix milliseconds that a jump of the wall clock cannot move, so that
-//! balancer, load and observer agree on the order of what they saw.
+//! A monotonic clock that reports Unix time. The balancer, the load generator and the observer
+//! share it, so they agree on the order of events even if the wall clock jumps.
 
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
@@ -13,7 +13,8 @@ pub struct Clock {
 }
 
 impl Clock {
-    /// Reads the wall clock once; every copy counts on from there.
+    /// Reads the wall clock once. Every copy of the result advances monotonically from that
+    /// reading.
     #[expect(
         clippy::disallowed_methods,
         reason = "the demo is the outside: it measures real processes in real time"
@@ -37,7 +38,7 @@ impl Clock {
         self.origin_unix_us + self.origin.elapsed().as_micros() as u64
     }
 
-    /// When this clock showed what the boot-time clock shows as `since_boot_us`, in milliseconds.
+    /// Converts microseconds since boot to this clock's Unix milliseconds.
     pub fn at_boot_ms(&self, since_boot_us: u64) -> u64 {
         (self.origin_unix_us + since_boot_us).saturating_sub(self.origin_boot_us) / 1_000
     }

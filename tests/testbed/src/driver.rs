@@ -1,5 +1,5 @@
-//! `cargo xtask demo`: forms a cluster, plays the acts, prints the report, and ends everything it
-//! began. Its status is 0 only when every verdict is good.
+//! `cargo xtask demo`: forms a cluster, runs the scenarios, prints the report and stops every
+//! process that it started. It exits with 0 only if every check passes.
 
 use std::path::{Path, PathBuf};
 
@@ -97,17 +97,18 @@ fn tools(options: &Options) -> Result<Tools, Error> {
     })
 }
 
-/// Where it is for a process that begins in another directory.
+/// Makes the path absolute, because the daemons run in other working directories.
 fn executable(path: Option<&Path>) -> Result<PathBuf, Error> {
     let path = path.unwrap_or(Path::new(""));
     std::path::absolute(path).map_err(Error::at("find", path.display()))
 }
 
-/// Returns at Ctrl-C or a request to end; whoever waits beside it is dropped, and everything with it.
+/// Waits for SIGINT or SIGTERM and returns its name. The caller then drops the running demo, which
+/// kills its processes.
 async fn stopped() -> &'static str {
     let kinds = (SignalKind::interrupt(), SignalKind::terminate());
     let (Ok(mut interrupt), Ok(mut terminate)) = (signal(kinds.0), signal(kinds.1)) else {
-        // Without them the signals end this process as they would any other.
+        // Without handlers, the signals keep their default action.
         return std::future::pending().await;
     };
     tokio::select! {

@@ -1,13 +1,14 @@
-//! Why the demo itself could not go on. What a plan did wrong is no error: it is in the verdicts.
+//! The error for failures of the test harness itself. A plan that misbehaves is reported as a
+//! failed verdict instead.
 
 use std::fmt;
 
-/// One sentence: what was tried, where, and what came of it.
+/// A message that says which operation failed, on what, and why.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Error(pub String);
 
 impl Error {
-    /// "cannot `doing` `place`: why".
+    /// Returns a `map_err` adapter that produces "failed to ACTION TARGET: CAUSE".
     pub fn at<P: fmt::Display>(
         doing: &str,
         place: P,

@@ -1,17 +1,19 @@
-//! What stands between clients and databases in an act: the demo's own balancer, or one that somebody
-//! brings. How it learns who is ready is its own affair.
+//! The interface that lets a scenario run behind either the built-in balancer or an external one
+//! such as HAProxy.
 
 use std::net::SocketAddr;
 
 use super::balancer::{Balancer, Event};
 
+/// A load balancer between the clients and the databases. Each implementation has its own way of
+/// checking readiness.
 pub trait Front: std::fmt::Debug + Send {
     fn address(&self) -> SocketAddr;
 
-    /// Names of the backends that get requests now.
+    /// Returns the names of the backends that currently receive requests.
     fn in_rotation(&self) -> Vec<String>;
 
-    /// Everything that happened to backends so far, oldest first.
+    /// Returns all backend events so far, oldest first.
     fn events(&self) -> Vec<Event>;
 }
 

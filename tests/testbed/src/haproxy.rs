@@ -1,5 +1,5 @@
-//! HAProxy as the balancer, where the machine has it: its file, its process, and what it says of its servers
-//! on its own socket. It learns who is ready from each daemon's agent-check port and from nobody else here.
+//! Runs HAProxy as the load balancer, if it is installed, and follows its server states through its
+//! stats socket. HAProxy learns readiness only from each daemon's agent-check port.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -25,13 +25,13 @@ use aegis_updates::base::duration::Millis;
 
 const LOOK_EVERY: Duration = Duration::from_millis(150);
 
-/// A running HAProxy; it ends when it is dropped.
+/// A running HAProxy. Dropping it kills the process.
 #[derive(Debug)]
 pub struct Haproxy {
     port: Port,
     seen: Arc<Mutex<Seen>>,
     watch: JoinHandle<()>,
-    /// Killed when it is dropped.
+    /// Killed on drop.
     _process: Child,
 }
 
@@ -51,7 +51,8 @@ impl Haproxy {
         asked.status().is_ok_and(|status| status.success())
     }
 
-    /// Each daemon is asked every `agent_every` whether its database may have clients.
+    /// Starts HAProxy in front of the cluster. It polls each daemon's agent-check port every
+    /// `agent_interval`.
     pub fn start(cluster: &Cluster, agent_every: Millis) -> Result<Self, Error> {
         let port = Port::lease().map_err(Error::at("find a port for", "HAProxy"))?;
         let file = cluster.directory().join("haproxy.cfg");
@@ -103,9 +104,11 @@ impl Drop for Haproxy {
     }
 }
 
-/// Nothing that hides a failure: no retries, no second server for a request. Health is looked at by
-/// HAProxy's defaults (2 s, 3 falls, 2 rises). A connection to a server serves one request: a drain
-/// also waits for connections to end, and open ones that idle would stand in for `drain_grace`.
+/// Generates a configuration that hides no failures: it has no retries and no redispatch. Health
+/// checks use HAProxy's defaults (every 2 s, fall 3, rise 2).
+///
+/// Each server connection carries one request. A drain also waits for connections to close, so idle
+/// ones would extend it and mask the effect of `drain_grace`.
 fn configuration(cluster: &Cluster, port: &Port, socket: &Path, agent_every: Millis) -> String {
     let mut text = format!(
         "global\n    stats socket {} mode 600 level user\n\
@@ -131,13 +134,13 @@ fn configuration(cluster: &Cluster, port: &Port, socket: &Path, agent_every: Mil
     text
 }
 
-/// Notes every change of a server's state until it is aborted.
+/// Records every change of a server's state until the task is aborted.
 async fn watch(socket: PathBuf, clock: Clock, seen: Arc<Mutex<Seen>>) {
     let mut laps = tokio::time::interval(LOOK_EVERY);
     laps.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         laps.tick().await;
-        // Its socket is not there at once; a look that fails changes nothing.
+        // The socket does not exist immediately after the start, so failed polls are skipped.
         let Ok(table) = statistics(&socket).await else {
             continue;
         };
@@ -175,7 +178,8 @@ async fn statistics(socket: &Path) -> std::io::Result<String> {
     Ok(table)
 }
 
-/// Name and status of each server; the first line names the columns (HAProxy management guide, 9.1).
+/// Parses the name and status of each server from `show stat` output. The first line names the
+/// columns (HAProxy management guide, 9.1).
 fn servers(table: &str) -> impl Iterator<Item = (&str, &str)> {
     let mut lines = table.lines();
     let header = lines.next().unwrap_or_default();
@@ -183,7 +187,7 @@ fn servers(table: &str) -> impl Iterator<Item = (&str, &str)> {
     lines.filter_map(move |line| {
         let mut columns = line.split(',');
         let (proxy, server) = (columns.next()?, columns.next()?);
-        // Two columns are gone already.
+        // The first two columns have been consumed.
         let status = columns.nth(status_at?.checked_sub(2)?)?;
         let is_server = proxy == "databases" && server != "BACKEND";
         is_server.then_some((server, status))

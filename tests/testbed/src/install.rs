@@ -1,5 +1,5 @@
-//! Looks at every install path from outside, often: which bytes lie there, and with which mode and owner.
-//! Only what differs from the look before is recorded.
+//! Polls each database's install path, and records the file's digest, mode and owner whenever they
+//! change. Invariant I9 is checked on the result.
 
 use std::fs::File;
 use std::os::unix::fs::MetadataExt;
@@ -14,14 +14,15 @@ use super::tape::InstallPath;
 
 const EVERY: Duration = Duration::from_millis(10);
 
-/// A running watch; it ends, and gives what it saw, by `finish`.
+/// A running watcher. `finish` stops it and returns what it recorded.
 #[derive(Debug)]
 pub struct Install {
     stop: Sender<()>,
     looking: thread::JoinHandle<Vec<InstallPath>>,
 }
 
-/// What makes a second look at the bytes needless.
+/// Inode, size, mtime (seconds and nanoseconds), mode, owner and group. A file is hashed again only
+/// if these change.
 type Stamp = (u64, u64, i64, i64, u32, u32, u32);
 
 impl Install {
@@ -35,7 +36,8 @@ impl Install {
 
     pub fn finish(self) -> Vec<InstallPath> {
         drop(self.stop);
-        // A panic of the thread leaves nothing; the rule on install paths then finds no look.
+        // If the thread panicked, the result is empty and the I9 rule reports the missing
+        // observations.
         self.looking.join().unwrap_or_default()
     }
 }
@@ -67,7 +69,8 @@ fn run(paths: &[(String, PathBuf)], clock: Clock, stopped: &Receiver<()>) -> Vec
     }
 }
 
-/// Of the open file, so that stamp and bytes are of the same one.
+/// Opens the file and reads the metadata from the handle, so that the stamp and the contents belong
+/// to the same file.
 fn look(path: &Path) -> (Option<Stamp>, Option<File>) {
     let Ok(file) = File::open(path) else {
         return (None, None);

@@ -1,5 +1,5 @@
-//! Follows the cluster's journal through the API, and turns its records into the steps of the report
-//! and into one line each for whoever watches. Knows no act and judges nothing.
+//! Reads the cluster's journal (its audit log) incrementally through the API. Converts the records
+//! into node steps for the report and into progress lines for the console.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,30 +15,30 @@ use aegis_updates::base::ids::{MemberId, NodeName};
 use aegis_updates::journal::fact::Fact;
 use aegis_updates::plans::progress::Step;
 
-/// Records in one answer.
+/// The number of records to request at a time.
 const PAGE: usize = 500;
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// A record, as far as it matters here.
+/// The fields of a journal record that tests use.
 #[derive(Debug, Clone)]
 pub struct Record {
-    /// Log index, and number within the entry.
+    /// The log index, and the record's ordinal within that entry.
     pub place: (u64, u32),
     pub term: u64,
-    /// When the leader proposed it, in Unix milliseconds.
+    /// When the leader proposed the entry, in Unix milliseconds.
     pub at_ms: u64,
-    /// On the clock that stands still in outages.
+    /// The cluster's run time, which does not advance during outages.
     pub run_ms: u64,
     pub actor: String,
     pub fact: Fact,
 }
 
-/// The journal as far as it was read.
+/// The part of the journal that has been read so far.
 #[derive(Debug)]
 pub struct Journal {
     api: Api,
     pub records: Vec<Record>,
-    /// Who leads or led a term, as the log says.
+    /// The leader of each term.
     leaders: BTreeMap<u64, MemberId>,
     members: BTreeMap<MemberId, NodeName>,
 }
@@ -53,7 +53,7 @@ impl Journal {
         }
     }
 
-    /// Reads on; returns how many records there were before.
+    /// Fetches all new records, and returns the number of records before the call.
     pub async fn read_on(&mut self) -> Result<usize, Error> {
         let had = self.records.len();
         loop {
@@ -68,18 +68,18 @@ impl Journal {
         }
     }
 
-    /// The name of the node whose daemon led `term`.
+    /// Returns the node whose daemon was the leader in `term`.
     pub fn leader_of(&self, term: u64) -> Option<&NodeName> {
         self.members.get(self.leaders.get(&term)?)
     }
 
-    /// The node whose daemon leads now, as far as was read.
+    /// Returns the leader's node in the latest term that has been read.
     pub fn leader(&self) -> Option<&NodeName> {
         let newest = self.leaders.keys().next_back()?;
         self.leader_of(*newest)
     }
 
-    /// What a record says about a node's way through the roll; `None`: nothing.
+    /// Returns the step or status that a node entered, if the record describes one.
     pub fn step(&self, record: &Record) -> Option<StepFact> {
         let (node, step) = match &record.fact {
             Fact::StepEntered { node, step, .. } => (node, step.name().to_owned()),
@@ -97,7 +97,7 @@ impl Journal {
         })
     }
 
-    /// One line about a record for people; `None`: it is of no interest to them.
+    /// Formats a record as a progress line, or returns `None` if it is not worth showing.
     pub fn line(&self, record: &Record) -> Option<String> {
         if let Some(fact) = self.step(record) {
             let role = if fact.leader { "leader" } else { "follower" };
@@ -170,7 +170,7 @@ impl Journal {
 }
 
 fn read(record: journal::Record) -> Result<Record, Error> {
-    // Absent from the entry that forms the cluster: the log's clock begins after it.
+    // The entry that forms the cluster has no timestamp, because the log's clock starts after it.
     let at = record.at.as_deref().map(unix_ms).transpose()?;
     let fact = record.fact.known();
     Ok(Record {

@@ -1,8 +1,20 @@
-//! What the demo, the tests and the examples put around real daemons: a balancer that obeys readiness, a load
-//! on it, an observer that believes only `/proc` and the databases' own answers, the report that joins
-//! them, and the driver that plays the acts. The product knows nothing of it. Balancer, observer and report ask no daemon anything but
-//! `/ready`; plan facts reach the report as plain data. The driver uses what an operator has: processes,
-//! the CLI and the public API.
+//! Test infrastructure that runs real daemons and databases on one machine and checks them from
+//! outside. The demo (`cargo xtask demo`), the integration tests and the examples use it. The
+//! product does not depend on it.
+//!
+//! - `cluster` starts three daemons with their databases, and `origin` serves `releases` to them.
+//! - `load` sends client traffic through `balancer` or `haproxy`. Afterwards `read_back` verifies
+//!   every acknowledged write.
+//! - `observer` records database processes and their health, using only `/proc` and the databases'
+//!   own responses.
+//! - `scenarios` defines the demo's updates and `driver` runs them. `verdict` checks the results
+//!   and `report` prints them.
+//! - `trace` stores everything that was observed in a run, and `rules` checks the invariants on it.
+//! - `support`, `stage`, `simulation` and `in_process` are harnesses that the test suites share.
+//!
+//! The checks on real daemons do not trust the daemons' own reports. The balancer, the observer and
+//! the report request nothing from a daemon except `/ready`, and journal facts reach the report as
+//! plain data. The driver uses only what an operator has: processes, the CLI and the public API.
 
 pub mod clock;
 pub mod wire;

@@ -1,15 +1,15 @@
-//! What the demo says while it runs: one line per event, with the time since the act began.
+//! The demo's progress output: one line per event, with the time since the scenario started.
 
 use std::io::Write;
 
 use super::clock::Clock;
 
-/// Prints lines in order of their happening; times count from the act's beginning.
+/// Prints events with timestamps relative to `from_ms`.
 #[derive(Debug, Clone, Copy)]
 pub struct Live {
     pub clock: Clock,
     pub from_ms: u64,
-    /// Nothing is printed: somebody tells of it all afterwards.
+    /// Suppresses the output, for callers that print a summary afterwards.
     pub quiet: bool,
 }
 
@@ -22,12 +22,12 @@ impl Live {
         }
     }
 
-    /// Something that was done or seen here and now.
+    /// Prints an event that is happening now.
     pub fn now(&self, who: &str, what: &str) {
         self.at(self.clock.now_ms(), &format!("{who:<9} {:<9} {what}", ""));
     }
 
-    /// A line whose words are complete, about a moment that may have passed.
+    /// Prints a preformatted line for an event at `at_ms`, which may be in the past.
     pub fn at(&self, at_ms: u64, line: &str) {
         if self.quiet {
             return;
@@ -37,7 +37,8 @@ impl Live {
     }
 }
 
-/// One line, at once; a reader that went away is no reason to leave a roll half shown.
+/// Prints and flushes one line. Write errors are ignored so that a closed pipe does not abort an
+/// update.
 pub fn say(line: &str) {
     let mut out = std::io::stdout().lock();
     let _ = writeln!(out, "{line}");

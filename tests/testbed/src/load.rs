@@ -1,9 +1,9 @@
-//! The demo's clients: a steady rate of reads and writes through the balancer on connections that stay
-//! open, every request logged, every acknowledged write remembered with the node that took it.
+//! The load generator. It sends reads and writes through the balancer at a steady rate on
+//! persistent connections. It logs every request, and which node acknowledged each write.
 //!
-//! Keys are per node, so a read through the balancer proves something only when it reached the node
-//! that took the write. The full proof is read_back.rs, straight from each node. It comes after the
-//! load: during it, such connections would stand in the way of the very drain that is shown.
+//! Keys are stored per node, so a read verifies a write only if it reaches the same node.
+//! `read_back` verifies all writes directly on each node. It runs after the load has stopped,
+//! because direct connections would delay the drain under test.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -23,24 +23,25 @@ use super::balancer::BACKEND_HEADER;
 use super::clock::Clock;
 use super::wire::{self, Link};
 
-/// Longer than the balancer's own limits, so that its answer arrives.
+/// Longer than the balancer's timeouts, so that the balancer's error response reaches the client.
 pub(super) const LIMIT: Duration = Duration::from_secs(15);
 
-/// How many of its own latest writes a client reads again.
+/// How many of its latest writes a client keeps reading back.
 const RECENT: usize = 16;
 
-/// Every how many requests one is a write, where nothing else is asked; the rest read.
+/// By default, one in this many requests is a write. The rest are reads.
 pub const WRITE_EVERY: u64 = 2;
 
+/// The target and shape of the load.
 #[derive(Debug, Clone)]
 pub struct Plan {
     pub balancer: SocketAddr,
     pub connections: u32,
-    /// Over all connections together.
+    /// The total rate across all connections.
     pub rate_per_s: u32,
-    /// Every how many requests of a connection one is a write.
+    /// One in this many requests on a connection is a write.
     pub write_every: u64,
-    /// Begins every key, so that two loads on the same databases do not meet.
+    /// The prefix of every key, which keeps two loads on the same databases apart.
     pub prefix: String,
 }
 
@@ -55,20 +56,20 @@ pub enum Outcome {
     Done {
         status: u16,
     },
-    /// An answer that a client must not get, or none at all.
+    /// The response was wrong, or there was none.
     Failed {
         why: String,
     },
 }
 
-/// One request as its client saw it; times in Unix microseconds.
+/// One request as its client saw it. Times are Unix microseconds.
 #[derive(Debug, Clone)]
 pub struct Sent {
     pub connection: u32,
     pub kind: Kind,
     pub start_us: u64,
     pub end_us: u64,
-    /// The node that answered, when one did.
+    /// The node that responded, if any.
     pub backend: Option<String>,
     pub outcome: Outcome,
 }
@@ -81,14 +82,15 @@ pub struct Acknowledged {
     pub value: String,
 }
 
+/// All requests and acknowledged writes of a load.
 #[derive(Debug, Clone, Default)]
 pub struct Log {
-    /// In the order of their starts.
+    /// Sorted by start time.
     pub sent: Vec<Sent>,
     pub acknowledged: Vec<Acknowledged>,
 }
 
-/// A load that runs; dropping it breaks its requests off.
+/// A running load generator. Dropping it aborts its requests.
 #[derive(Debug)]
 pub struct Load {
     counts: Arc<Counts>,
@@ -126,17 +128,17 @@ impl Load {
         }
     }
 
-    /// Requests answered so far.
+    /// Returns the number of requests that have finished, successfully or not.
     pub fn sent(&self) -> usize {
         self.counts.sent.load(Ordering::Relaxed)
     }
 
-    /// How many of them failed.
+    /// Returns the number of requests that have failed.
     pub fn failed(&self) -> usize {
         self.counts.failed.load(Ordering::Relaxed)
     }
 
-    /// Stops; every request that was started is finished and logged.
+    /// Stops the load, waits for the requests in flight and returns the log.
     pub async fn finish(self) -> Log {
         self.stop.cancel();
         let mut log = Log::default();
@@ -150,7 +152,7 @@ impl Load {
 }
 
 impl fmt::Display for Sent {
-    /// One line of the request log.
+    /// Formats the request as one line of the request log.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let kind = match self.kind {
             Kind::Read => "read",
@@ -182,7 +184,7 @@ struct Client {
 impl Client {
     async fn run(mut self, stop: CancellationToken) -> Log {
         let rate = f64::from(self.plan.rate_per_s.max(1)) / f64::from(self.plan.connections.max(1));
-        // Missed ticks come as a burst: a slow answer must not lower the rate that is promised.
+        // Missed ticks fire in a burst, so a slow response does not lower the average rate.
         let mut ticks = tokio::time::interval(Duration::from_secs_f64(1.0 / rate));
         let mut number = 0;
         loop {
@@ -231,7 +233,8 @@ impl Client {
         self.note(Kind::Write, start_us, backend, outcome);
     }
 
-    /// On another node than the one that took the write, the key is rightly unknown.
+    /// Reads an earlier write. A 404 is correct if the request reaches a different node than the
+    /// write did.
     async fn read(&mut self, write: Acknowledged) {
         let start_us = self.clock.now_us();
         let path = format!("/api/v1/kv/keys/{}", write.key);
@@ -272,7 +275,8 @@ impl Client {
         });
     }
 
-    /// Sends on the standing connection; a broken one is replaced for the *next* request only.
+    /// Sends a request on the persistent connection. If the connection breaks, this request fails
+    /// and the next one reconnects.
     async fn send(
         &mut self,
         method: &str,
@@ -309,7 +313,7 @@ fn backend_of(answer: &Response<Bytes>) -> Option<String> {
         .map(str::to_owned)
 }
 
-/// The value in an answer to a key.
+/// Extracts the value from the response to a key lookup.
 pub(super) fn value_of(body: &Bytes) -> Option<String> {
     let body: Value = serde_json::from_slice(body).ok()?;
     body.get("value")?.as_str().map(str::to_owned)

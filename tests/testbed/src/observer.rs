@@ -1,5 +1,5 @@
-//! The observer outside: every process of every database from `/proc`, with its start, its end and the
-//! digest of what it runs, and each database's own health answer over time. It asks no daemon.
+//! Observes the databases without relying on the daemons. It records the start, exit and binary
+//! digest of every database process from `/proc`, and polls each database's `/health`.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -18,14 +18,18 @@ use super::process::{self, Life, Scanner};
 use super::record::{Change, Health, Process, Record};
 use super::wire;
 
-/// Known processes are looked at this often: one small read each, and it bounds how late an end is seen.
+/// How often known processes are checked. Each check is one small read, and the interval bounds how
+/// late an exit is noticed.
 const ALIVE_EVERY: Duration = Duration::from_millis(5);
 
-/// Every how many of those looks the whole process list is read for new ones.
+/// The whole process list is scanned for new processes once in this many checks.
 const SCAN_EVERY: u32 = 3;
 
-/// Between two questions, or as long as the answer took: a database that is slow to answer would else be asked
-/// all the time. At most twice the pace at which a drain looks for connections: there it sees none of ours.
+/// The minimum pause between health probes. After a slow response the pause is as long as the
+/// response took, up to `HEALTH_PAUSE_MAX`, so that a slow database is not probed continuously.
+///
+/// Probes run at most twice as often as a drain checks for open connections, so the drain finds
+/// moments without one of ours.
 const HEALTH_EVERY: Duration = Duration::from_millis(50);
 const HEALTH_LIMIT: Duration = Duration::from_millis(1_000);
 const HEALTH_PAUSE_MAX: Duration = Duration::from_millis(200);
@@ -39,7 +43,7 @@ pub struct Database {
     pub address: String,
 }
 
-/// A running observer. Dropping it ends the looking.
+/// A running observer. Dropping it stops the observation.
 #[derive(Debug)]
 pub struct Observer {
     record: Arc<Mutex<Record>>,
@@ -65,7 +69,7 @@ impl Observer {
             record: Arc::clone(&record),
             stopped,
         };
-        // A thread, not a task: a busy runtime would make gaps in the record.
+        // Use a thread, because a task on a busy runtime would leave gaps in the observations.
         let scanning = thread::Builder::new()
             .name("observer".to_owned())
             .spawn(move || watch.run(&databases))?;
@@ -77,16 +81,16 @@ impl Observer {
         })
     }
 
-    /// A copy of the record so far.
+    /// Returns a copy of the observations so far.
     pub fn record(&self) -> Record {
         lock(&self.record).clone()
     }
 
-    /// Stops looking and returns the record, all digests computed.
+    /// Stops observing, waits for pending digests and returns the observations.
     pub async fn finish(mut self) -> Record {
         self.stop = None;
         if let Some(scanning) = self.scanning.take() {
-            // A panic of the thread leaves the record as it was; its scans tell.
+            // If the thread panicked, the observations end early, which shows in their scan count.
             let _ = tokio::task::spawn_blocking(move || scanning.join()).await;
         }
         self.record()
@@ -148,12 +152,13 @@ impl Watch {
             }
         }
         for thread in hashing {
-            // Its only result is in the record; a panic leaves the digest unknown there.
+            // The thread stores its result in the observations. A panic leaves the digest unknown.
             let _ = thread.join();
         }
     }
 
-    /// Opens the executable at once, since the process may be gone soon, and hashes it aside.
+    /// Records a new process. Opens its executable immediately, because the process may exit soon,
+    /// and hashes it on another thread.
     fn began(&self, database: &str, life: Life) -> (usize, Option<thread::JoinHandle<()>>) {
         let executable = process::open_executable(life.pid);
         let index = {
@@ -193,8 +198,8 @@ impl Watch {
     }
 }
 
-/// Asks one database for its health, on a new connection each time: a standing one would count as a
-/// client that a drain waits for.
+/// Polls one database's health and records the changes. Each probe uses a new connection, because a
+/// drain would wait for a persistent one as if it were a client.
 async fn ask(database: String, address: String, clock: Clock, record: Arc<Mutex<Record>>) {
     let mut last = None;
     loop {
@@ -206,7 +211,8 @@ async fn ask(database: String, address: String, clock: Clock, record: Arc<Mutex<
         if last.as_ref() != Some(&health) {
             last = Some(health.clone());
             let mut record = lock(&record);
-            // Under the lock, so that the changes of all databases are in order of time.
+            // Read the time under the lock, so that the changes of all databases stay in
+            // chronological order.
             let at_ms = clock.now_ms();
             record.changes.push(Change {
                 at_ms,

@@ -1,4 +1,4 @@
-//! Plans as an operator begins them through the API.
+//! Starts plans and rollbacks through the API, as an operator would.
 
 use std::time::Duration;
 
@@ -10,11 +10,12 @@ use super::api::{self, Api};
 use super::error::Error;
 use super::wait::wait_for;
 
-/// Gates turn green within seconds; a loaded machine gets its time.
+/// Safety checks normally pass within seconds. The rest is slack for a loaded machine.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 impl Api {
-    /// Creates a plan and executes it, again while gates are not green yet. `key` names it for good.
+    /// Creates a plan and executes it, retrying while a safety check blocks it. `key` is the
+    /// idempotency key.
     pub async fn begin_plan(&self, body: &Value, key: &str) -> Result<PlanId, Error> {
         let plan = named(self.post("/plan", body, key, PATIENCE).await?)?;
         let mut tries = 0;
@@ -28,7 +29,7 @@ impl Api {
         Ok(plan)
     }
 
-    /// Takes a plan that has ended back.
+    /// Starts a rollback of a finished plan, and returns the ID of the rollback plan.
     pub async fn begin_rollback(&self, plan: PlanId, key: &str) -> Result<PlanId, Error> {
         let path = format!("/plans/{plan}/rollback");
         named(self.post(&path, &json!({}), key, PATIENCE).await?)

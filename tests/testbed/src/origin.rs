@@ -1,4 +1,4 @@
-//! Where the demo's releases are downloaded from: a directory served over HTTP, until it is stopped.
+//! The test cluster's download server, which serves a directory of releases over HTTP.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -15,13 +15,13 @@ use tokio::task::JoinHandle;
 
 use super::error::Error;
 
-/// A running origin. Dropping it closes the port.
+/// A running download server. Dropping it closes the port.
 #[derive(Debug)]
 pub struct Origin {
     address: SocketAddr,
     directory: PathBuf,
     sent: Arc<AtomicU64>,
-    /// Part of the names of files that are not sent.
+    /// Downloads are blocked while the file name contains this string.
     held: watch::Sender<Option<String>>,
     server: JoinHandle<()>,
 }
@@ -52,7 +52,7 @@ impl Origin {
             .route("/{*name}", get(file))
             .with_state(served);
         let server = tokio::spawn(async move {
-            // It ends only with this task.
+            // The server runs until this task is aborted.
             let _ = axum::serve(listener, router).await;
         });
         Ok(Self {
@@ -64,7 +64,7 @@ impl Origin {
         })
     }
 
-    /// Where a release of this name is to lie.
+    /// Returns the path at which to store a file so that it is served as `name`.
     pub fn path(&self, name: &str) -> PathBuf {
         self.directory.join(name)
     }
@@ -73,20 +73,20 @@ impl Origin {
         format!("http://{}/{name}", self.address)
     }
 
-    /// Bytes of all files that were asked for until now.
+    /// Returns the total size of the files served so far, in bytes.
     pub fn sent(&self) -> u64 {
         self.sent.load(Ordering::Relaxed)
     }
 
-    /// Who asks for a file with this in its name waits from now on; `None`: no longer.
+    /// Blocks downloads of files whose name contains `part`. `None` releases them.
     pub fn hold(&self, part: Option<&str>) {
         self.held.send_replace(part.map(str::to_owned));
     }
 
-    /// Closes the port; what comes later is refused.
+    /// Stops the server and waits until its port is closed.
     pub async fn stop(mut self) {
         self.server.abort();
-        // The abort is what was asked for.
+        // The only expected error is the cancellation.
         let _ = (&mut self.server).await;
     }
 }
@@ -97,7 +97,7 @@ impl Drop for Origin {
     }
 }
 
-/// Nothing outside the directory can be named.
+/// Serves one file. Paths that could leave the directory get a 404.
 async fn file(
     method: Method,
     State(mut served): State<Served>,
@@ -111,7 +111,7 @@ async fn file(
     let read = read.map_err(|_| StatusCode::NOT_FOUND)?;
     if method == Method::GET {
         let is_held = |part: &Option<String>| part.as_ref().is_some_and(|part| name.contains(part));
-        // An origin that ends sends nothing either.
+        // The wait fails only if the server has been dropped.
         let _ = served.held.wait_for(|part| !is_held(part)).await;
         served.sent.fetch_add(read.len() as u64, Ordering::Relaxed);
     }

@@ -1,43 +1,50 @@
-//! From single step facts to passes: one pass is one node's way from its grant to its end. Times of a
-//! step come from the facts; what the updater itself took is told apart with the observer's record.
+//! Groups the journal's step events into node updates. A node update covers one node from its grant
+//! (the leader's decision to disrupt it) to its result. A rollback of the node counts as a separate
+//! update.
+//!
+//! Step durations come from the journal. The observer's process times separate the overhead of
+//! aegis-updates from the time that the database takes.
 
 use super::record::{Process, Record};
 
-/// A node entered a step, as the journal says.
+/// A journal event in which a node entered a step or status.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StepFact {
     pub at_ms: u64,
     pub node: String,
-    /// The step's or the node status's name as the API writes it: `Granted`, `Draining`, `Updated`.
+    /// The name of the step or node status in the API, such as `Granted`, `Draining` or `Updated`.
     pub step: String,
     pub term: u64,
-    /// The node's daemon led the cluster at that moment.
+    /// Whether the node's daemon was the leader at that moment.
     pub leader: bool,
 }
 
-/// One node, from the first disruptive step to the step that ends it.
+/// One update or rollback of one node, from its first disruptive step to its result.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pass {
     pub node: String,
     pub term: u64,
     pub leader: bool,
     pub begin_ms: u64,
-    /// `None`: the pass never ended.
+    /// `None` if the update has not ended.
     pub end_ms: Option<u64>,
-    /// Entered steps in order, with their times; the last one is the end.
+    /// The steps in order, each with the time at which it was entered. The last one of a finished
+    /// update is its result.
     pub steps: Vec<(String, u64)>,
 }
 
-/// Where the updater's own time on a node went; everything else is the database's, or was asked for.
+/// The time that aegis-updates itself adds to a node update. It excludes configured waits and the
+/// time that the database takes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Own {
-    /// From the end of the pass before to the drain of this one: decide, hand over, take, begin.
+    /// From the end of the previous update to this one's drain: the decision, any leadership
+    /// transfer, the grant and the permit.
     pub take_ms: u64,
-    /// Flushing, BackingUp and Swapping.
+    /// The time in `Flushing`, `BackingUp` and `Swapping`.
     pub files_ms: u64,
-    /// From the end of the old process to the start of the new one.
+    /// From the exit of the old process to the start of the new one.
     pub gap_ms: u64,
-    /// From the start of the new process to the step that waits for its health.
+    /// From the start of the new process until `Verifying` is entered.
     pub notice_ms: u64,
 }
 
@@ -54,7 +61,7 @@ const ROLLBACK: &str = "RollingBack";
 const FIRST: &str = "Draining";
 
 impl Pass {
-    /// How long the pass was in `step`, all visits together; `None`: never.
+    /// Returns the total time spent in `step`, or `None` if the update never completed that step.
     pub fn duration_ms(&self, step: &str) -> Option<u64> {
         let visits: Vec<u64> = self
             .steps
@@ -67,12 +74,12 @@ impl Pass {
         (!visits.is_empty()).then(|| visits.iter().sum())
     }
 
-    /// Name of the step that it is in, or that ended it.
+    /// Returns the current step, or the result if the update has ended.
     pub fn last_step(&self) -> &str {
         self.steps.last().map_or("", |(name, _)| name)
     }
 
-    /// True when this pass takes the node back to the release that it came from.
+    /// Returns whether this restores the node's previous release.
     pub fn is_rollback(&self) -> bool {
         self.steps
             .iter()
@@ -87,7 +94,7 @@ impl Pass {
     }
 }
 
-/// Groups facts into passes, in the order in which these began.
+/// Groups step events into node updates, ordered by start time.
 pub fn passes(facts: &[StepFact]) -> Vec<Pass> {
     let mut facts: Vec<&StepFact> = facts.iter().collect();
     facts.sort_by_key(|fact| fact.at_ms);
@@ -104,7 +111,7 @@ pub fn passes(facts: &[StepFact]) -> Vec<Pass> {
                     pass.end_ms = Some(fact.at_ms);
                 }
             }
-            // An end without a beginning tells of a node that needed nothing done.
+            // A result without an open update belongs to a node that needed no work.
             None if ends(&fact.step) => {}
             open => {
                 if let Some(pass) = open {
@@ -124,7 +131,8 @@ pub fn passes(facts: &[StepFact]) -> Vec<Pass> {
     passes
 }
 
-/// From the first `Staging` to the first `Staged` after it, for each node that staged, by node name.
+/// Returns the time from the first `Staging` to the first `Staged` for each node that staged,
+/// sorted by node name.
 pub fn staging_ms(facts: &[StepFact]) -> Vec<(String, u64)> {
     let mut nodes: Vec<&String> = facts.iter().map(|fact| &fact.node).collect();
     nodes.sort();
@@ -142,8 +150,8 @@ pub fn staging_ms(facts: &[StepFact]) -> Vec<(String, u64)> {
         .collect()
 }
 
-/// The updater's own time on the pass at `index`; `None` while the pass did not end, or when its
-/// database was not restarted in it.
+/// Returns the overhead of the update at `index`, or `None` if it has not ended or did not restart
+/// the database.
 pub fn own_time(passes: &[Pass], index: usize, seen: &Record) -> Option<Own> {
     let pass = passes.get(index)?;
     let end_ms = pass.end_ms?;
@@ -175,13 +183,16 @@ impl Own {
     }
 }
 
-/// A status before the grant ends a pass too: the node was returned.
+/// Returns whether `step` ends an update. A status from before the grant does too, because it means
+/// that the update was reverted.
 fn ends(step: &str) -> bool {
     ENDS.contains(&step) || BEFORE.contains(&step)
 }
 
-/// A grant opens a pass, and the drain after it belongs to that; any other drain is a new pass, since
-/// it comes from a grant that nobody told of.
+/// Returns whether `fact` starts a new update instead of continuing `open`.
+///
+/// A grant starts an update, and the drain that follows belongs to it. Any other drain starts a new
+/// update, because it implies a grant that is missing from the events.
 fn begins_anew(open: &Pass, fact: &StepFact) -> bool {
     match fact.step.as_str() {
         TAKEN | ROLLBACK => open.last_step() != fact.step,
@@ -190,7 +201,8 @@ fn begins_anew(open: &Pass, fact: &StepFact) -> bool {
     }
 }
 
-/// The end of the process that a pass stopped, and the process that followed it.
+/// Returns the exit time of the process that was stopped in the interval, and the process that
+/// replaced it.
 fn restart<'a>(
     seen: &'a Record,
     node: &str,

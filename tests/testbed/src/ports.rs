@@ -1,4 +1,5 @@
-//! Ports for processes that must be told their port before they start.
+//! Leases TCP ports for processes that need to know their port before they start. Lock files
+//! coordinate the leases between test processes.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -6,15 +7,15 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 
 use rustix::fs::{FlockOperation, flock};
 
-/// Below the range that the kernel gives to outgoing connections and to port 0 (32768 on Linux), so
-/// that no stranger takes a port between its lease and the start of the process that wants it.
+/// The range lies below the kernel's ephemeral ports (from 32768 on Linux). This keeps an outgoing
+/// connection or a bind to port 0 from taking a leased port before its process starts.
 const FIRST: u16 = 20_000;
 const LAST: u16 = 31_999;
 
-/// A port that no other demo or test on this machine has leased. Given back on drop.
+/// A port that no other demo or test on this machine has leased. Dropping it releases the lease.
 #[derive(Debug)]
 pub struct Port {
-    /// Loopback, unless the process that wants the port has an address of its own.
+    /// Loopback, unless the process that uses the port has its own address.
     pub ip: Ipv4Addr,
     pub number: u16,
     _lease: File,
@@ -24,7 +25,7 @@ impl Port {
     pub fn lease() -> io::Result<Self> {
         let directory = std::env::temp_dir().join("aegis-updates-test-ports");
         fs::create_dir_all(&directory)?;
-        // Different processes begin at different places, so that they seldom contend.
+        // Each process starts at a different offset to reduce contention.
         let span = LAST - FIRST + 1;
         let begin = (std::process::id() % u32::from(span)) as u16;
         for offset in 0..span {

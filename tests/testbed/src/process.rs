@@ -1,5 +1,5 @@
-//! What `/proc` says about database processes: which they are, since when they run, and the bytes of
-//! the executable that they run. Read-only, and blocking: for a thread of its own.
+//! Finds database processes in `/proc`, and reads their start times and executables. The functions
+//! are read-only and blocking, so call them from a dedicated thread.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -8,13 +8,15 @@ use std::path::{Path, PathBuf};
 
 use sha2::{Digest, Sha256};
 
-/// A new process shows its parent's command line until it executes its own file; that takes far less.
+/// How long a new process is rechecked. Until it calls `exec` it shows its parent's command line,
+/// which lasts far less than this.
 const SETTLED_AFTER_MS: u64 = 1_000;
 
-/// The verb of the supervisor of a supervised database: its command line may repeat the child's.
+/// The subcommand of the built-in supervisor. Its command line may repeat the database's arguments,
+/// so it must be excluded.
 const PARENT_VERB: &str = "run-database";
 
-/// One life of a process: a pid alone may be used again.
+/// Identifies a process by PID and start time, because a PID alone can be reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Life {
     pub pid: u32,
@@ -22,11 +24,12 @@ pub struct Life {
     pub start_ticks: u64,
 }
 
-/// Finds the processes that run on given data directories.
+/// Finds the processes that use the given data directories.
 #[derive(Debug)]
 pub struct Scanner {
     data_dirs: Vec<PathBuf>,
-    /// Pids that are known to run on no watched directory, or not known yet, by first sight.
+    /// The PIDs that have not matched a watched directory, with the time at which each was first
+    /// seen.
     strangers: BTreeMap<u32, u64>,
 }
 
@@ -38,8 +41,8 @@ impl Scanner {
         }
     }
 
-    /// Every process on a watched directory, with the directory's index. Costs a directory listing,
-    /// and one small read for each process that is new.
+    /// Returns every process that uses a watched directory, with that directory's index. Costs one
+    /// directory listing, plus small reads for new and matching processes.
     pub fn scan(&mut self, now_ms: u64) -> io::Result<Vec<(usize, Life)>> {
         let mut found = Vec::new();
         let mut strangers = BTreeMap::new();
@@ -72,7 +75,8 @@ impl Scanner {
     fn directory_of(&self, pid: u32) -> Option<usize> {
         let bytes = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
         let text = String::from_utf8_lossy(&bytes);
-        // A rehearsal has the database's arguments, but runs from a private tmpfs on a copy.
+        // Skip a rehearsal (a trial run on a copy of the data). It has the database's arguments but
+        // runs from a private tmpfs.
         if text.starts_with("/dev/shm/") {
             return None;
         }
@@ -83,10 +87,10 @@ impl Scanner {
     }
 }
 
-/// The present life of a pid; `None` when it is gone or dead and only not yet waited for.
+/// Returns the process that currently has this PID, or `None` if there is none or it is a zombie.
 pub fn life(pid: u32) -> Option<Life> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The name in parentheses may hold anything; what follows the last one are plain fields.
+    // The name in parentheses can contain any character, so split at the last closing parenthesis.
     let (_, fields) = stat.rsplit_once(") ")?;
     let mut fields = fields.split(' ');
     let state = fields.next()?;
@@ -95,17 +99,18 @@ pub fn life(pid: u32) -> Option<Life> {
     (!matches!(state, "Z" | "X")).then_some(Life { pid, start_ticks })
 }
 
-/// The start of a process in microseconds since boot; exact to one clock tick, 10 ms on Linux.
+/// Returns a process's start time in microseconds since boot. The resolution is one clock tick, 10
+/// ms on Linux.
 pub fn start_boot_us(life: Life) -> u64 {
     life.start_ticks * 1_000_000 / rustix::param::clock_ticks_per_second()
 }
 
-/// Opens the file that a process runs, also when its path was replaced or removed since.
+/// Opens a process's executable, even if its path has since been replaced or removed.
 pub fn open_executable(pid: u32) -> io::Result<File> {
     File::open(format!("/proc/{pid}/exe"))
 }
 
-/// SHA-256 in hex of everything in `file`.
+/// Returns the hex SHA-256 digest of `file`.
 pub fn digest(mut file: File) -> io::Result<String> {
     let mut hasher = Sha256::new();
     io::copy(&mut file, &mut hasher)?;
@@ -173,7 +178,7 @@ mod tests {
         let mut looks = 0_u64;
         while life(child.id()).is_some() {
             looks += 1;
-            assert!(looks < 10_000_000, "`true` does not end");
+            assert!(looks < 10_000_000, "`true` did not exit");
             std::thread::yield_now();
         }
         child.wait().expect("it can be waited for");

@@ -1,4 +1,5 @@
-//! The proof that nothing acknowledged was lost: every write of a load, read from the node that took it.
+//! Verifies that no acknowledged write was lost, by reading each one from the node that accepted
+//! it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,19 +12,21 @@ use tokio::time::{Instant, sleep};
 use super::load::{Acknowledged, LIMIT, value_of};
 use super::wire::{self, Link};
 
-/// A crash is followed by a start within a second or two.
+/// How long to wait for a database to accept connections. A crashed one is restarted within a
+/// second or two.
 const PATIENCE: Duration = Duration::from_secs(10);
 const LAP: Duration = Duration::from_millis(100);
 
-/// What reading all acknowledged writes back found.
+/// The result of reading back all acknowledged writes.
 #[derive(Debug, Clone, Default)]
 pub struct ReadBack {
     pub checked: usize,
-    /// One sentence for each write that is not there as acknowledged.
+    /// One message for each write that is missing or has a different value.
     pub lost: Vec<String>,
 }
 
-/// Reads every acknowledged write from the node that took it; `databases` maps names to `host:port`.
+/// Reads every acknowledged write from the node that accepted it. `databases` maps node names to
+/// `host:port`.
 pub async fn read_back(
     acknowledged: &[Acknowledged],
     databases: &BTreeMap<String, String>,
@@ -59,7 +62,7 @@ async fn read_back_from(address: String, writes: Vec<Acknowledged>) -> ReadBack 
         checked: writes.len(),
         lost: Vec::new(),
     };
-    // One that was ended a moment ago is being started again. What it then lacks is said below, write by write.
+    // The database may be restarting. If it does not return, each write is reported as lost below.
     let end = Instant::now() + PATIENCE;
     while Link::connect(&address, LIMIT).await.is_err() && Instant::now() < end {
         sleep(LAP).await;

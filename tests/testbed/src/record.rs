@@ -1,4 +1,4 @@
-//! What the observer saw, and what follows from it. Data and pure questions; observer.rs looks.
+//! The data that `observer` collects about database processes and their health, with queries on it.
 
 use std::collections::BTreeMap;
 
@@ -9,29 +9,30 @@ use super::process::Life;
 pub struct Process {
     pub database: String,
     pub life: Life,
-    /// From the kernel, exact to 10 ms.
+    /// The kernel's start time, with a resolution of 10 ms.
     pub started_at_ms: u64,
-    /// First look at which it was gone.
+    /// When the observer first noticed that the process had exited.
     pub ended_at_ms: Option<u64>,
-    /// SHA-256 of `/proc/PID/exe`; `None` until it is hashed, or when the file could not be read.
+    /// SHA-256 of `/proc/PID/exe`. `None` until it has been hashed, or if the file could not be
+    /// read.
     pub digest: Option<String>,
 }
 
-/// What a database says of itself.
+/// The result of probing a database's `/health`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Health {
-    /// 200, `healthy`, and this version.
+    /// The database returned 200 with the status `healthy` and this version.
     Healthy {
         version: String,
     },
-    /// It answers, but anything else.
+    /// The database returned any other response.
     Sick {
         answer: String,
     },
     Silent,
 }
 
-/// A database's health as it was from `at_ms` until its next change.
+/// A database's health from `at_ms` until its next change.
 #[derive(Debug, Clone)]
 pub struct Change {
     pub at_ms: u64,
@@ -39,19 +40,20 @@ pub struct Change {
     pub health: Health,
 }
 
-/// Everything seen so far.
+/// Everything that the observer has recorded so far.
 #[derive(Debug, Clone, Default)]
 pub struct Record {
     pub processes: Vec<Process>,
     pub changes: Vec<Change>,
-    /// Looks at the process list, and the longest time between two: what happened within it and was
-    /// over again may have been missed.
+    /// The number of scans of the process list.
     pub scans: u64,
+    /// The longest time between two scans. A process that lived for less than this may have been
+    /// missed.
     pub scan_gap_ms_max: u64,
 }
 
 impl Record {
-    /// Processes of `database` that started at or after `from_ms`.
+    /// Counts the processes of `database` that started at or after `from_ms`.
     pub fn starts(&self, database: &str, from_ms: u64) -> usize {
         let of_it = self
             .processes
@@ -62,7 +64,7 @@ impl Record {
             .count()
     }
 
-    /// The process of `database` that has not ended, if there is exactly one.
+    /// Returns the running process of `database`, if there is exactly one.
     pub fn running(&self, database: &str) -> Option<&Process> {
         let mut running = self
             .processes
@@ -72,15 +74,15 @@ impl Record {
         running.next().is_none().then_some(first)
     }
 
-    /// The last health of `database` at or before `at_ms`.
+    /// Returns the health of `database` at `at_ms`.
     pub fn health_at(&self, database: &str, at_ms: u64) -> Option<&Health> {
         let mut changes = self.changes.iter();
         let last = changes.rfind(|change| change.database == database && change.at_ms <= at_ms)?;
         Some(&last.health)
     }
 
-    /// The largest number of databases, each healthy at some time before, that were not healthy at the
-    /// same moment in `from_ms..=to_ms`, and the first such moment.
+    /// Returns the largest number of databases that were down at once in `from_ms..=to_ms`, and
+    /// when that first happened. A database counts only after it has been healthy once.
     pub fn down_together_max(&self, from_ms: u64, to_ms: u64) -> (usize, u64) {
         let mut healthy: BTreeMap<&str, bool> = BTreeMap::new();
         let mut most = (0, from_ms);
@@ -123,7 +125,7 @@ mod tests {
     fn down_together_counts_only_the_window_and_only_who_was_up() {
         let mut record = Record::default();
         assert_eq!(record.down_together_max(0, 100), (0, 0));
-        // n3 never came up at all: it is not down, it was never there.
+        // n3 was never healthy, so it does not count as down.
         record.changes = vec![
             change(1, "n3", false),
             change(2, "n1", true),

@@ -1,6 +1,8 @@
-//! Releases, told apart by their digests: files that lie there already, or the reference node's, minted
-//! by its own executable. Files that will be executed are written by child processes: were one open for
-//! writing here while another thread forks, its first start would fail with "text file busy".
+//! Test releases, identified by their digests. A release is an existing binary, or a variant of the
+//! reference node (the stand-in database) created by `reference-node mint`.
+//!
+//! Executables are always written by child processes. If this process had one open for writing
+//! while another thread forked, starting it would fail with "text file busy".
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -10,28 +12,28 @@ use tokio::process::Command;
 use super::error::Error;
 use super::process;
 
-/// An executable.
+/// A database binary with its version and digest.
 #[derive(Debug, Clone)]
 pub struct Release {
-    /// What it is rolled out as; a faulty one may report another.
+    /// The version that plans give for it. A faulty release may report a different one.
     pub version: String,
     pub path: PathBuf,
     /// SHA-256 of the file, in hex.
     pub sha256: String,
 }
 
-/// What to mint; the fault in the text form that `reference-node --help` lists.
+/// The parameters of a reference node release.
 #[derive(Debug, Clone, Default)]
 pub struct Recipe {
     pub version: String,
-    /// What it reports, where that differs.
+    /// The fault to build in, in the syntax that `reference-node --help` lists.
     pub fault: Option<String>,
-    /// The fault strikes only there; empty: everywhere.
+    /// The nodes on which the fault is active. Empty means all nodes.
     pub only_nodes: Vec<String>,
 }
 
 impl Release {
-    /// The file at `path` as it is.
+    /// Hashes the existing binary at `path`.
     pub fn of(version: &str, path: &Path) -> Result<Self, Error> {
         let file = File::open(path).map_err(Error::at("open", path.display()))?;
         let sha256 = process::digest(file).map_err(Error::at("read", path.display()))?;
@@ -42,7 +44,7 @@ impl Release {
         })
     }
 
-    /// Copies the file, permissions too.
+    /// Copies the binary to `out`, with its permissions.
     pub async fn copy(&self, out: &Path) -> Result<Self, Error> {
         let mut command = Command::new("cp");
         command.arg("--").arg(&self.path).arg(out);
@@ -55,6 +57,7 @@ impl Release {
 }
 
 impl Recipe {
+    /// Returns a recipe without a fault.
     pub fn sound(version: &str) -> Self {
         Self {
             version: version.to_owned(),
@@ -69,6 +72,7 @@ impl Recipe {
         }
     }
 
+    /// Writes the release's binary to `out` by running `reference-node mint`.
     pub async fn mint(&self, reference_node: &Path, out: &Path) -> Result<Release, Error> {
         let mut command = Command::new(reference_node);
         command.args(["mint", "--version", &self.version]);

@@ -1,5 +1,4 @@
-//! The report as text: what each act showed, in the words of an operator. It judges nothing itself;
-//! the verdicts are verdict.rs.
+//! Renders scenario results as a text report for operators. The checks themselves are in `verdict`.
 
 use std::fmt::Write;
 
@@ -9,7 +8,7 @@ use super::load::Outcome;
 use super::passes::{Pass, own_time, passes, staging_ms};
 use super::verdict::{judge, short};
 
-/// The steps that get a column, in the order of a pass.
+/// The steps that get a column, in execution order.
 const STEPS: [&str; 8] = [
     "Draining",
     "Flushing",
@@ -21,10 +20,10 @@ const STEPS: [&str; 8] = [
     "Soaking",
 ];
 
-/// How many failed requests are quoted.
+/// The maximum number of failed requests to list.
 const QUOTED_MAX: usize = 5;
 
-/// True when every verdict of every act is good, and there was an act at all.
+/// Returns whether there is at least one scenario and all checks passed.
 pub fn is_as_it_should_be(acts: &[Act]) -> bool {
     !acts.is_empty() && acts.iter().flat_map(judge).all(|verdict| verdict.ok)
 }
@@ -220,7 +219,7 @@ fn render_traffic(text: &mut String, act: &Act) -> std::fmt::Result {
     Ok(())
 }
 
-/// Time since the act began; before it with a minus sign.
+/// Formats `at_ms` as a signed offset from the start of the scenario.
 fn offset(act: &Act, at_ms: u64) -> String {
     format!(
         "{:+.2} s",

@@ -1,5 +1,5 @@
-//! How a run stands when its plan moves no more, and its traffic in figures: what goes on the tape beside
-//! what observer and journal give.
+//! Collects the final readiness of each host and the traffic totals after a plan has stopped. They
+//! go into the trace along with the observations and the journal.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use super::wire;
 const LAP: Duration = Duration::from_millis(60);
 const QUOTED: usize = 5;
 
-/// Whether each host lets traffic in.
+/// Returns whether each host's `/ready` responds with 200.
 pub async fn ready(cluster: &Cluster, patience: Duration) -> BTreeMap<String, bool> {
     let mut ready = BTreeMap::new();
     for host in &cluster.hosts {
@@ -28,8 +28,8 @@ pub async fn ready(cluster: &Cluster, patience: Duration) -> BTreeMap<String, bo
     ready
 }
 
-/// Waits until every host lets traffic in to a database that was just seen healthy; the moment at which that
-/// held, or patience had ended.
+/// Waits until every host is ready and its database is healthy, or until `timeout` expires. Returns
+/// that time and each host's readiness.
 pub async fn settled(
     cluster: &Cluster,
     seen: impl Fn() -> Record,
@@ -53,6 +53,7 @@ pub async fn settled(
 }
 
 impl Traffic {
+    /// Summarizes a request log and its read-back result.
     pub fn of(log: &Log, back: &ReadBack) -> Self {
         let failed = log.sent.iter();
         let failed = failed.filter(|sent| matches!(sent.outcome, Outcome::Failed { .. }));

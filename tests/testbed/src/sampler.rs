@@ -1,5 +1,6 @@
-//! Asks the public API all the time what a plan is doing, at whichever member answers, and remembers when
-//! none did. It follows no journal: what it knows is what any client could.
+//! Polls a plan's status through the public API, rotating through the members. Records status
+//! changes and the periods in which no member responded. It does not read the journal, so it sees
+//! only what any client would.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -13,12 +14,12 @@ use super::clock::Clock;
 use super::tape::Line;
 
 const EVERY: Duration = Duration::from_millis(200);
-/// Longer than a member needs for an answer, shorter than any outage of interest.
+/// Longer than a normal response takes, and shorter than any outage that matters.
 const LIMIT: Duration = Duration::from_millis(1_500);
-/// Time without an answer that is worth a line.
+/// A longer time without a response is recorded as an outage.
 const SILENT_MS: u64 = 1_000;
 
-/// A running sampler. Dropping it ends the asking.
+/// A running sampler. Dropping it stops the polling.
 #[derive(Debug)]
 pub struct Sampler {
     lines: Arc<Mutex<Vec<Line>>>,

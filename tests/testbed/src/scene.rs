@@ -1,5 +1,6 @@
-//! One act as it runs: traffic and observer from before the first step to after the last, the plan
-//! through the public API, the journal followed meanwhile. What happens beside the plan is acts.rs's.
+//! Runs one scenario: starts a plan through the public API and follows it in the journal. The load
+//! generator and the observer run from before the plan's first step until after its last. Callers
+//! such as `scenarios` inject any faults.
 
 use std::time::Duration;
 
@@ -21,26 +22,27 @@ use super::wait::wait_until;
 use aegis_updates::base::ids::PlanId;
 use aegis_updates::journal::fact::Fact;
 
-/// The load's promise is 200 a second on 8 connections; the rest is slack for a busy machine, on which
-/// 8 connections that wait for each answer would not reach it.
+/// The load must reach 200 requests per second on at least 8 connections. The configured values are
+/// higher because each connection waits for its response, so 8 would fall short on a busy machine.
 pub const RATE_PER_S: u32 = 240;
 pub const CONNECTIONS: u32 = 24;
 pub const RATE_MIN_PER_S: f64 = 200.0;
-/// Before the first step and after the last.
+/// How many requests must finish before the plan's first step, and again after its last.
 const REQUESTS_AROUND: usize = 100;
 
-/// Everything within it is a matter of seconds; a loaded machine gets its time.
+/// The timeout of waits that normally take seconds, with slack for a loaded machine.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// A whole plan.
+/// The timeout of a whole plan.
 const PLAN_PATIENCE: Duration = Duration::from_secs(180);
 const LAP: Duration = Duration::from_millis(100);
 
 const ENDED: [&str; 4] = ["Completed", "Failed", "RolledBack", "Cancelled"];
 
-/// The name and title of an act, and what its plan is.
+/// Describes a scenario: its name, its plan and its load.
 #[derive(Debug, Clone)]
 pub struct Script {
-    /// Begins the keys of its writes: two acts on the same databases have two names.
+    /// Also used in the keys that the load writes, so scenarios on the same databases need
+    /// different names.
     pub name: String,
     pub title: String,
     pub order: Order,
@@ -49,7 +51,7 @@ pub struct Script {
 }
 
 impl Script {
-    /// Told live, under the load that every act has.
+    /// Returns a scenario with progress output and the default load.
     pub fn new(name: &str, title: String, order: Order) -> Self {
         Self {
             name: name.to_owned(),
@@ -61,22 +63,22 @@ impl Script {
     }
 }
 
-/// How the plan comes to be.
+/// The request that starts a scenario's plan.
 #[derive(Debug, Clone)]
 pub enum Order {
     /// `POST /plan` with this body, then `/execute`.
     Roll(Value),
-    /// `POST /plans/{id}/rollback` of a plan that has ended.
+    /// `POST /plans/{id}/rollback` for a finished plan.
     Rollback(PlanId),
 }
 
-/// An act that runs.
+/// A running scenario.
 #[derive(Debug)]
 pub struct Scene {
     pub live: Live,
     pub journal: Journal,
     pub plan: PlanId,
-    /// Records that were there before the act.
+    /// The number of journal records from before the scenario.
     begin: usize,
     shown: Shown,
     led_at_start: Option<String>,
@@ -86,7 +88,7 @@ pub struct Scene {
     script: Script,
 }
 
-/// What was printed already.
+/// How many journal records, balancer events and failed requests have been printed.
 #[derive(Debug, Default)]
 struct Shown {
     records: usize,
@@ -95,7 +97,7 @@ struct Shown {
 }
 
 impl Scene {
-    /// Sets traffic and observer going behind a balancer of the demo's own, then starts the plan.
+    /// Starts the built-in balancer, the observer and the load, and then the plan.
     pub async fn begin(cluster: &Cluster, script: Script) -> Result<Self, Error> {
         let backends = cluster.hosts.iter().map(|host| host.backend()).collect();
         let any = std::net::SocketAddr::from(([127, 0, 0, 1], 0));
@@ -105,6 +107,7 @@ impl Scene {
         Self::begin_behind(Box::new(balancer), cluster, script).await
     }
 
+    /// Like `start`, but sends the load through the given balancer.
     pub async fn begin_behind(
         front: Box<dyn Front>,
         cluster: &Cluster,
@@ -157,7 +160,7 @@ impl Scene {
         })
     }
 
-    /// Reads the journal on and prints what is new; the facts of this act so far.
+    /// Fetches and prints new journal records. Returns all step events of this scenario so far.
     pub async fn follow(&mut self) -> Result<Vec<StepFact>, Error> {
         self.journal.read_on().await?;
         let records = self.journal.records.get(self.shown.records..);
@@ -175,7 +178,8 @@ impl Scene {
             .collect())
     }
 
-    /// Follows until the plan has ended; its status then, or the last one before patience ended.
+    /// Follows the plan until it ends, and returns its final status. On a timeout, returns a
+    /// description of its current status.
     pub async fn until_ended(&mut self, cluster: &mut Cluster) -> Result<String, Error> {
         let deadline = tokio::time::Instant::now() + PLAN_PATIENCE;
         loop {
@@ -194,7 +198,7 @@ impl Scene {
         }
     }
 
-    /// Lets the load go on for a while after the last step, then gathers what everybody saw.
+    /// Keeps the load running briefly after the last step, then stops it and collects the results.
     pub async fn end(
         mut self,
         cluster: &Cluster,
@@ -232,17 +236,17 @@ impl Scene {
         })
     }
 
-    /// As far as the journal was followed.
+    /// Returns whether the journal records read so far show that the plan has ended.
     pub fn has_ended(&self) -> bool {
         ENDED.contains(&self.status().as_str())
     }
 
-    /// What the observer saw so far.
+    /// Returns the observations so far.
     pub fn seen(&self) -> Record {
         self.observer.record()
     }
 
-    /// The plan's status as the journal tells it.
+    /// Returns the plan's latest status in the journal.
     fn status(&self) -> String {
         let of_plan = |fact: &Fact| match fact {
             Fact::PlanStatus { plan, to, .. } if *plan == self.plan => Some(to.clone()),
@@ -275,7 +279,7 @@ impl Scene {
     }
 }
 
-/// Every database runs, and its newest answer was healthy.
+/// Waits until every database is running and its latest health probe succeeded.
 pub async fn all_healthy(cluster: &Cluster, observer: &Observer) -> Result<(), Error> {
     let healthy = |name: &String| {
         let record = observer.record();

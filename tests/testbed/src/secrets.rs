@@ -1,5 +1,6 @@
-//! The secrets that a cluster has in use, and the search for them where none may be: in logs, stores, metrics, what the API
-//! tells, and what it answers to requests that it refuses.
+//! Checks that secrets do not leak (invariant I23). Collects a cluster's tokens and private keys,
+//! then searches for them in logs, stores, metrics, API responses and the errors for rejected
+//! requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -16,22 +17,25 @@ use super::tape::Line;
 use super::wire;
 
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Copies of the database's program, and its data: large, and not written by the daemon.
+/// Database binaries and data are not searched. They are large, and the daemon does not produce
+/// their contents.
 const LEFT_OUT: [&str; 4] = ["artifacts", "backups", "database", "database-data"];
 const TOLD: [&str; 6] = [
     "/cluster", "/summary", "/nodes", "/plans", "/tokens", "/records",
 ];
 
+/// The secrets to search for.
 #[derive(Debug, Default)]
 pub struct Secrets {
-    /// By what each is called in a report.
+    /// Each secret's text, keyed by the name used in reports.
     texts: BTreeMap<String, String>,
-    /// The files that are there to hold one.
+    /// The files that are meant to contain a secret, which are not searched.
     homes: BTreeSet<PathBuf>,
 }
 
 impl Secrets {
-    /// The administrator's token, and every token and private key that has a file of its own on a host.
+    /// Collects the administrator's token, and every token and private key that is stored in its
+    /// own file on a host.
     pub fn of(cluster: &Cluster) -> Self {
         let mut secrets = Self::default();
         let token = &cluster.api.token;
@@ -55,8 +59,10 @@ impl Secrets {
         self.texts.insert(name.to_owned(), text.to_owned());
     }
 
+    /// Searches the cluster and returns a trace event for each location and each unauthorized
+    /// request.
     pub async fn search(&self, cluster: &Cluster) -> Result<Vec<Line>, Error> {
-        // First, so that the logs have whatever they say about it.
+        // Send these first, so that anything they cause to be logged is searched below.
         let mut lines = self.refusals(cluster).await?;
         for path in TOLD {
             let told = cluster.api.get(path, PATIENCE).await?;
@@ -73,7 +79,7 @@ impl Secrets {
             lines.push(self.look(&format!("the metrics of {}", host.name), &metrics));
             let others = files(&host.directory).into_iter();
             for path in others.filter(|path| !self.homes.contains(path)) {
-                // A store removes files as it goes.
+                // A store may have deleted the file since it was listed.
                 let bytes = fs::read(&path).unwrap_or_default();
                 if !bytes.is_empty() {
                     lines.push(self.look(&path.display().to_string(), &bytes));
@@ -83,7 +89,7 @@ impl Secrets {
         Ok(lines)
     }
 
-    /// Sends each member requests that carry a secret and must be refused.
+    /// Sends requests that contain a secret and must be rejected, and searches the responses.
     async fn refusals(&self, cluster: &Cluster) -> Result<Vec<Line>, Error> {
         let admin = &cluster.api.token;
         let own = self
@@ -93,7 +99,8 @@ impl Secrets {
         let others = own
             .filter(|text| is_token(text))
             .map(|text| text.trim().to_owned());
-        // None of these is an administrator's. The last is mistyped.
+        // None of these tokens has the admin role. The last is the administrator's token with a
+        // typo.
         let tokens: Vec<String> = others.chain([format!("{admin}0")]).collect();
         let (mut lines, mut answers) = (Vec::new(), String::new());
         for (number, token) in tokens.into_iter().enumerate() {
@@ -123,7 +130,7 @@ impl Secrets {
         Ok(lines)
     }
 
-    /// A secret that is written in hex may also lie there as its bytes.
+    /// Searches `bytes` for every secret. A hex secret is also searched for in decoded form.
     fn look(&self, place: &str, bytes: &[u8]) -> Line {
         let is_there = |text: &str| {
             holds(bytes, text.as_bytes()) || hex::decode(text).is_ok_and(|raw| holds(bytes, &raw))
@@ -145,12 +152,13 @@ fn is_token(text: &str) -> bool {
     text.starts_with("aut_") || text.starts_with("auj_")
 }
 
-/// Of a token or a private key, a part that is secret and that no other has.
+/// Returns a substring of a token or PEM private key that is both secret and unique to it.
 fn own_part(text: &str) -> Option<&str> {
     if is_token(text) {
         return text.get(4..68);
     }
-    // A key begins with its algorithm, and may end with its public half.
+    // Skip the algorithm identifier at the start of a key, and the public key that may follow the
+    // private one.
     let mut lines = text.lines();
     lines.next().filter(|first| first.contains("PRIVATE KEY"))?;
     lines.next()?.get(48..64)

@@ -1,5 +1,9 @@
-//! What was seen of a run, as a file that can be judged again later: JSON lines, a header first. Times are
-//! milliseconds of the run's one clock, which no jump of the wall clock moves; facts keep their leader's.
+//! The trace format. A trace holds everything that was observed in a run with real daemons, so that
+//! `rules` can check it, also later from a file. The file is in JSON Lines format: a header, then
+//! one event per line.
+//!
+//! Times come from the run's monotonic `Clock`, except that journal facts keep the leader's
+//! timestamps.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,10 +12,10 @@ use serde::{Deserialize, Serialize};
 use aegis_updates::base::ids::{PlanId, SnapshotId};
 use aegis_updates::journal::fact::Fact;
 
-/// Raised when an older reader would misread a line.
+/// The format version. Increase it if an older reader would misinterpret an event.
 pub const FORMAT: u32 = 1;
 
-/// What the cluster is, and which time is judged.
+/// Describes the cluster and the time range to check.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Header {
     pub format: u32,
@@ -19,19 +23,20 @@ pub struct Header {
     pub nodes: Vec<String>,
     pub max_unavailable: usize,
     pub quorum_loss_grace_ms: u64,
-    /// From the last fault, or from the plan's beginning, to its rest.
+    /// How soon a plan must end or pause, measured from the last fault or from `from_ms`.
     pub rest_within_ms: u64,
-    /// SHA-256 of what every database ran at first.
+    /// SHA-256 of the binary that every database ran initially.
     pub installed: String,
     pub from_ms: u64,
     pub to_ms: u64,
 }
 
+/// One event in a trace.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "line", rename_all = "snake_case")]
 pub enum Line {
     Process(Process),
-    /// `version` is that of a healthy answer; without one it was not healthy from here on.
+    /// A database's health changed. `version` is what it reports if healthy, and `None` otherwise.
     Health {
         at_ms: u64,
         database: String,
@@ -41,12 +46,12 @@ pub enum Line {
     Plan(Plan),
     Fact(Written),
     Fault(Fault),
-    /// No member answered a linearizable read in this time.
+    /// No member responded to a linearizable read during this period.
     Silence {
         from_ms: u64,
         until_ms: u64,
     },
-    /// The plan's status as the API told it.
+    /// The plan's status as reported by the API.
     Status {
         at_ms: u64,
         plan: String,
@@ -54,39 +59,42 @@ pub enum Line {
     },
     Traffic(Traffic),
     Rest(Rest),
-    /// The longest time between two looks at the process list.
+    /// The longest time between two scans of the process list.
     Gap {
         ms: u64,
     },
-    /// The entry with which a snapshot's fence went up, as the API told it.
+    /// The log index at which a state snapshot raised its write fence, as reported by the API.
     Fence {
         snapshot: SnapshotId,
         index: u64,
     },
-    /// Somebody asked for a token of this name, which is a fenced write and needs an administrator.
+    /// A client requested a token with this name and got this HTTP status. Creating a token needs
+    /// the admin role and is blocked by the write fence.
     Write {
         token: String,
         status: u16,
     },
-    /// An invalidation of the cache was acknowledged. In microseconds, since the next request follows at once.
+    /// A cache invalidation was acknowledged. The time is in microseconds, because the next request
+    /// follows immediately.
     Floor {
         at_us: u64,
         key: String,
         epoch: u64,
     },
-    /// A member served a cached value of this epoch.
+    /// A member served a cached value from this cache epoch, for a request sent at `asked_us`.
     Served {
         asked_us: u64,
         member: String,
         key: String,
         epoch: u64,
     },
-    /// Somebody asked to take a plan back that had ended; `refused` says why not.
+    /// A client requested a rollback of a finished plan. `refused` is the error code if it was
+    /// rejected.
     Back {
         plan: PlanId,
         refused: Option<String>,
     },
-    /// A place was searched for secrets; `found` names them, and never quotes one.
+    /// A location was searched for secrets. `found` holds their names, never their values.
     Searched {
         place: String,
         bytes: usize,
@@ -94,6 +102,7 @@ pub enum Line {
     },
 }
 
+/// A database process, with the digest of the binary that it ran.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Process {
     pub database: String,
@@ -103,37 +112,38 @@ pub struct Process {
     pub sha256: Option<String>,
 }
 
-/// The file that a database is started from, whenever it was another or looked otherwise.
+/// The state of the file at a database's install path. Recorded initially and on every change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InstallPath {
     pub at_ms: u64,
     pub database: String,
-    /// `None`: there was no such file.
+    /// `None` if the file did not exist.
     pub sha256: Option<String>,
     pub mode: u32,
     pub owner: u32,
     pub group: u32,
 }
 
-/// A plan of the run, and what is known of its release beforehand.
+/// A plan of the run, and what the test knows about its release in advance.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Plan {
     pub id: String,
     pub sha256: String,
     pub version: String,
-    /// The release does what a release should, and its origin gives it.
+    /// Whether the release works correctly and can be downloaded.
     pub sound: bool,
-    /// The release kills or spoils a database while it serves: clients meet that.
+    /// Whether the release crashes or breaks a serving database, so that client requests may fail.
     pub harms_clients: bool,
 }
 
+/// A journal fact with its log position and timestamps.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Written {
     pub at_ms: u64,
     pub index: u64,
     pub ordinal: u32,
     pub term: u64,
-    /// On the cluster's clock that stands still in outages.
+    /// The cluster's run time, which does not advance during outages.
     #[serde(default)]
     pub run_ms: u64,
     #[serde(default)]
@@ -141,42 +151,48 @@ pub struct Written {
     pub fact: Fact,
 }
 
+/// A fault that the test injected.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fault {
     pub kind: String,
     pub from_ms: u64,
     pub until_ms: u64,
-    /// Daemons that could not take part.
+    /// The daemons that the fault made unavailable.
     pub daemons: BTreeSet<String>,
-    /// Databases that were hurt by it, and not by any plan.
+    /// The databases that the fault disrupted, independently of any plan.
     pub databases: BTreeSet<String>,
-    /// A plan whose release is sound may fail by it.
+    /// Whether the fault may cause a plan with a working release to fail.
     pub may_fail_plan: bool,
 }
 
+/// The totals of the client requests and of the read-back.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Traffic {
     pub sent: usize,
     pub failed: usize,
-    /// Some of those that failed.
+    /// A sample of the failed requests.
     pub quoted: Vec<String>,
     pub acknowledged: usize,
     pub read_back: usize,
     pub lost: Vec<String>,
 }
 
-/// How everything stood when nothing moved any more, or patience had ended.
+/// The state of a plan and its hosts after the plan stopped making progress, or after the wait
+/// timed out.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rest {
     pub at_ms: u64,
     pub plan: String,
     pub status: String,
+    /// Whether the API reported mixed versions.
     pub mixed: bool,
+    /// The number of next steps that the API suggested.
     pub next: usize,
-    /// Whether each node's host lets traffic in.
+    /// Whether each node's host reported ready.
     pub ready: BTreeMap<String, bool>,
 }
 
+/// Everything that was observed in one run.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Tape {
     pub header: Header,

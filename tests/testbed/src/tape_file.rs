@@ -1,4 +1,4 @@
-//! A tape in its file. What cannot be read is said with its line.
+//! Writes and reads trace files. Parse errors include the line number.
 
 use std::fs;
 use std::io::Write;

@@ -1,11 +1,11 @@
-//! How a tape comes from what the observer saw and what the journal says.
+//! Builds a trace from the observer's data and the journal.
 
 use super::journal;
 use super::record::{Health, Record};
 use super::tape::{Line, Process, Tape, Written};
 
 impl Tape {
-    /// Takes in what the observer saw.
+    /// Adds the observed processes, health changes and longest scan gap.
     pub fn add_seen(&mut self, seen: &Record) {
         let processes = seen.processes.iter().map(|process| {
             Line::Process(Process {
@@ -31,7 +31,8 @@ impl Tape {
         });
     }
 
-    /// Takes in the journal, from its beginning: it names the members and what they keep.
+    /// Adds journal records. Pass the journal from its beginning, because the rules need the early
+    /// facts about members and their rollback targets.
     pub fn add_facts(&mut self, records: &[journal::Record]) {
         let written = records.iter().map(|record| {
             Line::Fact(Written {

@@ -1,4 +1,4 @@
-//! What the rules ask of a tape.
+//! Queries on a trace, used by the invariant checks in `rules`.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use aegis_updates::plans::strategy::Strategy;
 use super::tape::{Fault, Line, Plan, Process, Rest, Tape, Written};
 
 impl Tape {
-    /// Every fact of the journal, also of before the time that is judged.
+    /// Returns all journal facts, including those from before the checked time range.
     pub fn all_facts(&self) -> impl Iterator<Item = &Written> {
         self.lines.iter().filter_map(|line| match line {
             Line::Fact(written) => Some(written),
@@ -16,14 +16,14 @@ impl Tape {
         })
     }
 
-    /// Facts of the time that is judged.
+    /// Returns the journal facts from the start of the checked time range onward.
     pub fn facts(&self) -> impl Iterator<Item = &Written> {
         let from_ms = self.header.from_ms;
         self.all_facts()
             .filter(move |written| written.at_ms >= from_ms)
     }
 
-    /// Processes that ran at some moment of the time that is judged.
+    /// Returns the processes that had not exited before the checked time range.
     pub fn processes(&self) -> impl Iterator<Item = &Process> {
         let from_ms = self.header.from_ms;
         self.lines.iter().filter_map(move |line| match line {
@@ -41,7 +41,7 @@ impl Tape {
         })
     }
 
-    /// The tokens that were asked for, with the status of each answer.
+    /// Returns the name and HTTP status of each token creation request.
     pub fn writes(&self) -> impl Iterator<Item = (&str, u16)> {
         self.lines.iter().filter_map(|line| match line {
             Line::Write { token, status } => Some((token.as_str(), *status)),
@@ -49,7 +49,7 @@ impl Tape {
         })
     }
 
-    /// The tokens that the journal knows of.
+    /// Returns the tokens that were created according to the journal.
     pub fn tokens(&self) -> BTreeSet<&str> {
         let made = self.all_facts().filter_map(|written| match &written.fact {
             Fact::TokenCreated { id, .. } => Some(id.as_str()),
@@ -72,8 +72,9 @@ impl Tape {
         })
     }
 
-    /// The nodes that a plan ended with: a plan is over all of the cluster, and whoever is removed while it is
-    /// live belongs to it no more, joined anew or not.
+    /// Returns the nodes that belonged to a plan when it ended. Plans in a trace cover the whole
+    /// cluster, but a node that is removed before the plan ends no longer belongs to it, even if it
+    /// rejoins.
     pub fn nodes_of(&self, plan: &str) -> BTreeSet<&str> {
         let ended = self.all_facts().filter(|written| {
             matches!(&written.fact, Fact::PlanStatus { plan: of, .. } if of.to_string() == plan)
@@ -90,7 +91,7 @@ impl Tape {
         nodes
     }
 
-    /// What the plans of the record have in common.
+    /// Returns the strategy that all plans in the trace share.
     pub fn strategy(&self) -> Strategy {
         Strategy {
             max_unavailable: u32::try_from(self.header.max_unavailable).unwrap_or(u32::MAX),
@@ -98,7 +99,8 @@ impl Tape {
         }
     }
 
-    /// The last healthy version of a database at `at_ms`; `None` while it was not healthy.
+    /// Returns the version that a database reported at `at_ms`, or `None` if it was not healthy
+    /// then.
     pub fn version_at(&self, name: &str, at_ms: u64) -> Option<&str> {
         let last = self.lines.iter().rev().find_map(|line| match line {
             Line::Health {
@@ -111,7 +113,7 @@ impl Tape {
         last.flatten()
     }
 
-    /// The first moment from `at_ms` on at which a database was healthy.
+    /// Returns the first time at or after `at_ms` at which a database became healthy.
     pub fn healthy_from(&self, name: &str, at_ms: u64) -> Option<u64> {
         self.lines.iter().find_map(|line| match line {
             Line::Health {

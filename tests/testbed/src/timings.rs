@@ -1,4 +1,5 @@
-//! How short the demo's waits are. An operator's cluster keeps the defaults; here everybody watches.
+//! Shortened timeouts and intervals, which keep the demo and the tests fast. Production clusters
+//! should keep the defaults.
 
 use std::fmt;
 
@@ -16,11 +17,11 @@ pub struct Timings {
     pub rejoin: Millis,
     pub soak: Millis,
     pub health_grace: Millis,
-    /// Between the death of a daemon and its restart by the demo.
+    /// How long the demo waits before it restarts a killed daemon.
     pub daemon_down: Millis,
-    /// Of the databases among each other.
+    /// The heartbeat interval between the databases.
     pub database_heartbeat: Millis,
-    /// Between two looks for new releases.
+    /// The interval between checks for new releases.
     pub look_every: Millis,
 }
 

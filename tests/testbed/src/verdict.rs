@@ -1,5 +1,5 @@
-//! Whether an act went as it should: one function for each thing that is asked of it, each with its
-//! reason. How it reads on paper is report.rs.
+//! Checks a scenario's result against its expectations, with one function per check. `report`
+//! prints the verdicts.
 
 use std::collections::BTreeSet;
 
@@ -8,15 +8,16 @@ use super::load::Outcome;
 use super::passes::{Pass, passes};
 use super::record::Health;
 
+/// The outcome of one check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Verdict {
     pub what: &'static str,
     pub ok: bool,
-    /// What was found, and where it is not as it should be, what was asked.
+    /// What was observed and, for a failed check, what was expected.
     pub why: String,
 }
 
-/// Every verdict on an act, in the order in which a reader wants them.
+/// Runs every check on a scenario, in the order of the report.
 pub fn judge(act: &Act) -> Vec<Verdict> {
     vec![
         status(act),
@@ -34,7 +35,7 @@ pub fn judge(act: &Act) -> Vec<Verdict> {
     ]
 }
 
-/// A gap longer than this in the process scans could hide a process's whole life.
+/// A longer gap between process scans could hide a short-lived process.
 const SCAN_GAP_MS_MAX: u64 = 1_000;
 
 fn status(act: &Act) -> Verdict {
@@ -81,7 +82,8 @@ fn taken(act: &Act) -> Verdict {
 
 fn order(act: &Act) -> Verdict {
     let passes = passes(&act.facts);
-    // A node's rollback follows from its own state and may come at any time.
+    // Ignore rollbacks unless there is nothing else. They depend on the node's own state and can
+    // happen at any time.
     let updates: Vec<&Pass> = passes.iter().filter(|pass| !pass.is_rollback()).collect();
     let updates = if updates.is_empty() {
         passes.iter().collect()
@@ -157,6 +159,8 @@ fn requests(act: &Act) -> Verdict {
     }
 }
 
+/// Checks that the load was heavy enough and spanned the whole plan. Otherwise the absence of
+/// failures would prove nothing.
 fn load_was_real(act: &Act) -> Verdict {
     let (first, last) = (act.load.sent.first(), act.load.sent.last());
     let span_us = first
@@ -335,7 +339,8 @@ fn observer_was_awake(act: &Act) -> Verdict {
     }
 }
 
-/// `ask` answers for one database: as expected, what was found, what was asked.
+/// Combines a check on each database into one verdict. `check` returns whether it passed, the
+/// observed value and the expected value.
 fn each_database(act: &Act, ask: impl Fn(&str, &Database) -> (bool, String, String)) -> Verdict {
     let mut ok = !act.expected.databases.is_empty();
     let mut parts = Vec::new();
@@ -355,7 +360,7 @@ fn each_database(act: &Act, ask: impl Fn(&str, &Database) -> (bool, String, Stri
     }
 }
 
-/// The first characters of a digest; enough to tell a demo's releases apart.
+/// Returns the first 12 characters of a digest, which is enough to distinguish test releases.
 pub fn short(digest: &str) -> &str {
     digest.get(..12).unwrap_or(digest)
 }

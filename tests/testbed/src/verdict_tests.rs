@@ -1,4 +1,5 @@
-//! A good act, then the same act with one thing wrong: exactly the verdict meant for it turns bad.
+//! Tests for `verdict`. Each case introduces one defect into a passing scenario result, and expects
+//! the matching check to fail.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +16,8 @@ use super::verdict::judge;
 const OLD: &str = "aaaaaaaaaaaaaaaaaaaaaaaa";
 const NEW: &str = "bbbbbbbbbbbbbbbbbbbbbbbb";
 
-/// n1 leads and is taken last; each node is down for 0.5 s.
+/// Returns a passing result. n1 is the initial leader and is updated last, and each node is down
+/// for 0.5 s.
 fn good() -> Act {
     let nodes = ["n2", "n3", "n1"];
     let mut facts = Vec::new();
@@ -159,7 +161,7 @@ fn change(at_ms: u64, database: &str, version: Option<&str>) -> Change {
     }
 }
 
-/// Names of the verdicts that are bad.
+/// Returns the names of the failed checks.
 fn bad(act: &Act) -> Vec<&'static str> {
     judge(act)
         .iter()
@@ -185,7 +187,7 @@ fn a_good_act_is_as_it_should_be() {
         "{text}"
     );
     assert!(text.ends_with("All checks passed.\n"), "{text}");
-    assert!(!is_as_it_should_be(&[]), "no act proves nothing");
+    assert!(!is_as_it_should_be(&[]), "an empty run must not pass");
 }
 
 #[test]
@@ -228,7 +230,7 @@ fn each_wrong_thing_has_its_verdict() {
     for (what, spoil) in cases {
         let mut act = spoiled(spoil);
         if what == "availability" {
-            // Two at once: n2 silent from 23 s on is one, n3 with it makes two.
+            // n2 is unreachable from 23 s. Add n3 so that two are down at once.
             act.seen.changes.push(change(23_100, "n3", None));
         }
         let found = bad(&act);
@@ -237,7 +239,10 @@ fn each_wrong_thing_has_its_verdict() {
             .iter()
             .filter(|found| **found != what && **found != "versions")
             .collect();
-        assert!(also.is_empty(), "spoiling {what} also turned {also:?}");
+        assert!(
+            also.is_empty(),
+            "the defect for {what} also failed {also:?}"
+        );
         assert!(render(&[act]).contains(&format!("FAIL  {what}")));
     }
 }

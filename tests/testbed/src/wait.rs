@@ -1,4 +1,4 @@
-//! Waiting for something to become true, with a deadline and a sentence for when it does not.
+//! Polls for a condition until a timeout, and returns an error that describes the condition.
 
 use std::time::Duration;
 
@@ -6,10 +6,11 @@ use tokio::time::Instant;
 
 use super::error::Error;
 
-/// Short enough not to slow a test down, long enough not to starve what is waited for.
+/// Short enough not to slow tests down, and long enough not to starve the awaited work.
 const LAP: Duration = Duration::from_millis(10);
 
-/// Asks `question` again and again until it has an answer.
+/// Calls `poll` until it returns a value. `what` completes the error message "timed out waiting
+/// until ...".
 pub async fn wait_for<T>(
     patience: Duration,
     what: &str,
@@ -29,7 +30,7 @@ pub async fn wait_for<T>(
     }
 }
 
-/// Asks `predicate` again and again until it is true.
+/// Calls `predicate` until it returns true.
 pub async fn wait_until(
     patience: Duration,
     what: &str,

@@ -1,5 +1,5 @@
-//! HTTP/1.1 connections with nothing hidden: no pool, no redirect, and above all no retry, since a
-//! client library that repeats a request would hide exactly the failures that the demo counts.
+//! A minimal HTTP/1.1 client without pooling, redirects or retries. A client library that retries
+//! requests would hide the failures that the tests count.
 
 use std::fmt;
 use std::time::Duration;
@@ -12,18 +12,18 @@ use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 
-/// Answers of the demo's databases are small; more than this is a fault.
+/// Responses in tests are small, so a larger one is treated as an error.
 const ANSWER_LEN_MAX: usize = 4 * 1024 * 1024;
 
-/// Why an exchange failed.
+/// The reason that a request failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Error {
-    /// No connection came about; nothing was sent.
+    /// The connection could not be established, so nothing was sent.
     Connect {
         to: String,
         why: String,
     },
-    /// The connection broke or answered nonsense after the request was handed to it.
+    /// The connection broke or the response was invalid. The request may have been sent.
     Exchange {
         to: String,
         why: String,
@@ -48,7 +48,7 @@ impl fmt::Display for Error {
 
 impl std::error::Error for Error {}
 
-/// One connection. Dropping it closes the socket, also while an answer is awaited.
+/// One HTTP connection. Dropping it closes the socket, even while a response is pending.
 #[derive(Debug)]
 pub struct Link {
     to: String,
@@ -61,12 +61,13 @@ impl Link {
         within(to, limit, Self::connect_unbounded(to)).await
     }
 
-    /// False once the other side closed it. True proves little: a close may be on its way.
+    /// Returns false if the peer is known to have closed the connection. A close may still be in
+    /// transit when this returns true.
     pub fn is_open(&self) -> bool {
         !self.sender.is_closed()
     }
 
-    /// Sends one request and reads the whole answer. After an error the link is of no more use.
+    /// Sends one request and reads the whole response. Discard the connection after an error.
     pub async fn exchange(
         &mut self,
         request: Request<Full<Bytes>>,
@@ -84,7 +85,7 @@ impl Link {
         let stream = TcpStream::connect(to)
             .await
             .map_err(|error| failed(error.to_string()))?;
-        // Small requests and answers: waiting for more to send would only add delay.
+        // Requests and responses are small, so Nagle's algorithm would only add latency.
         stream
             .set_nodelay(true)
             .map_err(|error| failed(error.to_string()))?;
@@ -92,7 +93,7 @@ impl Link {
             .await
             .map_err(|error| failed(explain(&error)))?;
         let driver = tokio::spawn(async move {
-            // The error, if any, reaches whoever awaits an answer.
+            // Any error is also returned to the caller that awaits a response.
             let _ = connection.await;
         });
         Ok(Self {
@@ -135,7 +136,7 @@ impl Drop for Link {
     }
 }
 
-/// A GET on a connection of its own.
+/// Sends a GET on a new connection.
 pub async fn get(to: &str, path: &str, limit: Duration) -> Result<(StatusCode, Bytes), Error> {
     let request = Request::get(path)
         .header("host", to)
@@ -166,7 +167,7 @@ async fn within<T>(
     })
 }
 
-/// hyper keeps the telling part ("connection reset") in the source.
+/// Formats a hyper error with its source, which holds the useful detail such as "connection reset".
 fn explain(error: &hyper::Error) -> String {
     match std::error::Error::source(error) {
         Some(source) => format!("{error}: {source}"),

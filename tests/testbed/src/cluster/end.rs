@@ -1,16 +1,19 @@
-//! The end of every process that the demo caused: also supervisors and databases, which outlive their
-//! daemons on purpose. They are found by the demo's own directory, which is in everybody's command
-//! line, executable or working directory, and in nobody else's.
+//! Kills every process of a test cluster, including supervisors and databases, which outlive their
+//! daemons by design.
+//!
+//! A process belongs to the cluster if its command line, executable or working directory refers to
+//! the cluster's own temporary directory.
 
 use std::fs;
 use std::path::Path;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-/// A supervisor may start one more database between a look and its end; a few laps always suffice.
+/// A supervisor may start another database between a scan and its own death, so several rounds may
+/// be needed.
 const LAPS_MAX: u32 = 100;
 
-/// Ends everything below `root` with SIGKILL, and returns when `/proc` shows nothing of it any more.
+/// Sends SIGKILL to every process that uses `root`, and repeats until `/proc` lists none.
 pub fn end_all_below(root: &Path) {
     for _ in 0..LAPS_MAX {
         let found = processes_below(root);
@@ -19,7 +22,7 @@ pub fn end_all_below(root: &Path) {
         }
         for pid in found {
             if let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw) {
-                // Gone already is as good.
+                // The process may have exited already.
                 let _ = kill_process(pid, Signal::KILL);
             }
         }
@@ -27,7 +30,7 @@ pub fn end_all_below(root: &Path) {
     }
 }
 
-/// Living processes that run on `root`, this one excepted.
+/// Returns the live processes that use `root`, except the current one.
 pub fn processes_below(root: &Path) -> Vec<u32> {
     let Ok(entries) = fs::read_dir("/proc") else {
         return Vec::new();

@@ -1,5 +1,5 @@
-//! How the demo's cluster comes to be, with the commands that an operator uses: `cluster init` on the
-//! first host, a join token for each other, and `serve` everywhere.
+//! Bootstraps a test cluster with the commands that an operator uses: `cluster init` on the first
+//! host, `cluster join` with a join token on the others, and `serve` on all.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -18,18 +18,20 @@ use super::super::wait::wait_until;
 use super::host::Host;
 use super::{Cluster, Ground, Tools};
 
-/// Starting a daemon opens RocksDB, makes keys and elects a leader; several do so at once.
+/// Generous, because a starting daemon opens RocksDB, generates keys and elects a leader, and
+/// several start at once.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];
 
 impl Cluster {
-    /// Three hosts with `installed` of the reference node on each, formed, voting, every database healthy.
+    /// Starts three hosts with a reference node built from `installed`, and waits until all three
+    /// are voters.
     pub async fn form(tools: Tools, installed: &Recipe) -> Result<Self, Error> {
         Self::form_wired(tools, installed, |_| Ok(())).await
     }
 
-    /// The same, each host changed by `wire` before its daemon is configured.
+    /// Like `form`, but calls `customize` on each host before writing its configuration.
     pub async fn form_wired(
         tools: Tools,
         installed: &Recipe,
@@ -38,7 +40,8 @@ impl Cluster {
         Self::form_around(Ipv4Addr::LOCALHOST, tools, installed, wire).await
     }
 
-    /// The same with the origin at an address that hosts reach which `wire` moved from loopback.
+    /// Like `form_customized`, but the download server listens on `origin`. Use this if `customize`
+    /// moves the hosts off loopback.
     pub async fn form_around(
         origin: Ipv4Addr,
         tools: Tools,
@@ -51,7 +54,7 @@ impl Cluster {
         Self::form_on(ground, origin, tools, &release, wire).await
     }
 
-    /// The same with a database that lies there already.
+    /// Like `form`, but installs an existing database binary.
     pub async fn form_with(tools: Tools, installed: &Release) -> Result<Self, Error> {
         let origin = Ipv4Addr::LOCALHOST;
         Self::form_on(Ground::new()?, origin, tools, installed, |_| Ok(())).await
@@ -114,7 +117,7 @@ impl Cluster {
         .await
     }
 
-    /// Forms the cluster on this host; the first administrator's token.
+    /// Runs `cluster init` on a host and returns the first administrator's token.
     async fn init(&self, name: &str) -> Result<String, Error> {
         let host = self.host(name)?;
         let config = host.config_path();
@@ -144,7 +147,8 @@ impl Cluster {
         made.secret.ok_or_else(why)
     }
 
-    /// A secret goes by a file, never by a flag.
+    /// Runs `cluster join` on a host. The token is passed in a file, because secrets never go on a
+    /// command line.
     async fn join(&self, name: &str, ticket: &str) -> Result<(), Error> {
         let host = self.host(name)?;
         let file = host.directory.join("join-token");
@@ -177,7 +181,7 @@ impl Cluster {
         Ok(serde_json::from_slice(&output.stdout).unwrap_or_default())
     }
 
-    /// Waits until the API of one host's daemon answers.
+    /// Waits until a host's API responds. Fails if any daemon exits in the meantime.
     pub async fn answers(&mut self, name: &str) -> Result<(), Error> {
         let member = self.host(name)?.ports.api.address();
         let api = self.api.clone();
@@ -202,7 +206,7 @@ impl Cluster {
         api::read(self.api.get("/cluster", PATIENCE).await?)
     }
 
-    /// The node whose daemon leads now.
+    /// Returns the node whose daemon is the current leader.
     pub async fn leader(&self) -> Result<String, Error> {
         let leader = self.shown().await?.leader;
         leader

@@ -1,5 +1,5 @@
-//! One host of the demo: its directory, its ports, its configuration file, and its daemon's process.
-//! The database is the daemon's affair; nothing here starts or stops one.
+//! One host of a test cluster: its directory, ports, configuration file and daemon process. The
+//! daemon manages the database, so nothing here starts or stops one.
 
 use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};
@@ -18,14 +18,14 @@ use aegis_updates::agent::binary::Reach;
 use aegis_updates::base::duration::Millis;
 use aegis_updates::config;
 
-/// As in the files of `deploy`.
+/// The allocator settings of the files in `deploy`.
 const ALLOCATOR: [(&str, &str); 3] = [
     ("MALLOC_ARENA_MAX", "2"),
     ("MALLOC_MMAP_THRESHOLD_", "131072"),
     ("MALLOC_TRIM_THRESHOLD_", "131072"),
 ];
 
-/// On loopback, unless the host was moved; leased for as long as it lives.
+/// A host's ports, leased until it is dropped. They are on loopback unless the host was moved.
 #[derive(Debug)]
 pub struct Ports {
     pub api: Port,
@@ -35,19 +35,21 @@ pub struct Ports {
     pub database: Port,
 }
 
+/// A simulated machine that runs one daemon and one database.
 #[derive(Debug)]
 pub struct Host {
     pub name: String,
     pub directory: PathBuf,
     pub ports: Ports,
-    /// Where the other members reach this one, when something stands between.
+    /// The address that other members connect to, if a proxy is in front of this one.
     pub advertised: Option<String>,
-    /// To the directory of a database that has more files than its program.
+    /// The symlink to the current release directory, for a database that consists of several files.
     pub release_link: Option<PathBuf>,
-    /// The command through which its processes are started; none where it is empty.
+    /// A command prefix for the host's processes, for example to enter a network namespace. May be
+    /// empty.
     enter: Vec<String>,
     daemon: Option<Child>,
-    /// How often this driver started the daemon.
+    /// How many times the daemon has been started.
     pub daemon_starts: u32,
 }
 
@@ -75,8 +77,10 @@ impl Host {
         })
     }
 
-    /// Moves it, before its daemon is configured, from loopback to `address`; the command `enter` leads to where
-    /// that is the host's own.
+    /// Moves the host from loopback to `address`. Call this before `configure`.
+    ///
+    /// `wrapper` is a command prefix that runs a process in the network namespace that owns the
+    /// address.
     pub fn live_at(&mut self, address: Ipv4Addr, enter: Vec<String>) {
         let ports = &mut self.ports;
         for port in [
@@ -110,7 +114,7 @@ impl Host {
         self.directory.join("daemon.log")
     }
 
-    /// As the balancer reaches it.
+    /// Returns the addresses that the balancer uses for this host.
     pub fn backend(&self) -> backend::Address {
         backend::Address {
             name: self.name.clone(),
@@ -119,7 +123,7 @@ impl Host {
         }
     }
 
-    /// As the observer looks at it.
+    /// Returns what the observer needs to watch this host's database.
     pub fn observed(&self) -> observer::Database {
         observer::Database {
             name: self.name.clone(),
@@ -128,7 +132,8 @@ impl Host {
         }
     }
 
-    /// Writes the daemon's file. `peers` are the other databases, `url_allow` the demo's own origin.
+    /// Writes the daemon's configuration file. `peers` are the other databases, and `url_allow` is
+    /// the download server's URL.
     pub fn configure(
         &self,
         timings: &Timings,
@@ -241,7 +246,7 @@ impl Host {
         }
     }
 
-    /// Starts the daemon; its words go to its log file.
+    /// Starts the daemon and appends its output to its log file.
     pub fn start(&mut self, command: Command) -> Result<(), Error> {
         let path = self.daemon_log();
         let log = || {
@@ -260,7 +265,8 @@ impl Host {
             .stdin(Stdio::null())
             .stdout(log()?)
             .stderr(log()?)
-            // A Ctrl-C is the driver's to answer.
+            // A separate process group keeps Ctrl-C from reaching the daemon. The driver handles
+            // it.
             .process_group(0)
             .spawn()
             .map_err(Error::at("start the daemon on", &self.name))?;
@@ -269,7 +275,7 @@ impl Host {
         Ok(())
     }
 
-    /// Runs one command of the CLI as an operator on this host, to its end.
+    /// Runs a CLI command on this host and waits for it to exit.
     pub async fn run(&self, command: Command, arguments: &[&str]) -> Result<Output, Error> {
         let mut command = self.entering(command);
         command
@@ -281,7 +287,7 @@ impl Host {
             .map_err(Error::at("run the CLI for", &self.name))
     }
 
-    /// The same command, run where the host's address is its own.
+    /// Prefixes `command` with the host's wrapper, if it has one.
     fn entering(&self, command: Command) -> Command {
         let Some((first, rest)) = self.enter.split_first() else {
             return command;
@@ -305,7 +311,7 @@ impl Host {
         self.daemon.as_ref().and_then(Child::id)
     }
 
-    /// SIGKILL to the daemon alone; its database and the supervisor live on.
+    /// Sends SIGKILL to the daemon only. Its database and supervisor keep running.
     pub async fn kill(&mut self) -> Result<(), Error> {
         match self.daemon.take() {
             Some(mut child) => child
@@ -316,21 +322,21 @@ impl Host {
         }
     }
 
-    /// SIGTERM to the daemon alone, as an operator stops it; returns when it has ended.
+    /// Sends SIGTERM to the daemon only, as an operator would, and waits for it to exit.
     pub async fn stop(&mut self) -> Result<ExitStatus, Error> {
         let child = self.daemon.take();
         let mut child =
             child.ok_or_else(|| Error(format!("no daemon is running on {}", self.name)))?;
         let pid = child.id().and_then(|pid| i32::try_from(pid).ok());
         if let Some(pid) = pid.and_then(Pid::from_raw) {
-            // Gone already is as good.
+            // The process may have exited already.
             let _ = kill_process(pid, Signal::TERM);
         }
         let ended = child.wait().await;
         ended.map_err(Error::at("wait for the daemon on", &self.name))
     }
 
-    /// The daemon's exit, if it ended by itself.
+    /// Returns an error message if the daemon has exited unexpectedly.
     pub fn ended(&mut self) -> Option<String> {
         let status = self.daemon.as_mut()?.try_wait().ok()??;
         Some(format!(

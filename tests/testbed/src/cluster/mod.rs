@@ -1,5 +1,8 @@
-//! Three daemons with three reference nodes as processes of their own, in one directory that is theirs
-//! alone. Whatever ends the driver, a panic too, ends them all.
+//! A test cluster of three real daemons and their databases, in a temporary directory. The database
+//! is usually the reference node, a small stand-in with injectable faults.
+//!
+//! `bootstrap` forms the cluster, and `host` configures and runs each daemon. Dropping the cluster,
+//! even during a panic, makes `cleanup` kill all of its processes.
 
 pub mod host;
 
@@ -23,36 +26,38 @@ use super::timings::Timings;
 use super::verdict::short;
 use host::Host;
 
-/// What every cluster of one demo run shares.
+/// The binaries and settings that all clusters of a run share.
 #[derive(Debug, Clone)]
 pub struct Tools {
-    /// `aegis-updates` itself.
+    /// The path to the `aegis-updates` binary.
     pub updater: PathBuf,
     pub reference_node: PathBuf,
     pub timings: Timings,
     pub clock: Clock,
-    /// For the updater's processes, beside what this process has.
+    /// Extra environment variables for `aegis-updates` processes.
     pub environment: Vec<(String, String)>,
 }
 
+/// A running test cluster with its download server and an administrator's API client.
 #[derive(Debug)]
 pub struct Cluster {
     pub tools: Tools,
     pub hosts: Vec<Host>,
-    /// `None` once it was stopped.
+    /// The download server, or `None` after it has been stopped.
     pub origin: Option<Origin>,
     pub api: Api,
-    /// What every database runs when no plan is on its way.
+    /// The release that every database runs while no plan is active.
     pub installed: Release,
     _origin_port: Port,
-    /// Last: it is removed when everything in it has ended.
+    /// Declared last so that it is dropped after everything that uses the directory.
     ground: Ground,
 }
 
-/// The directory, and the end of every process in it.
+/// The cluster's temporary directory. Dropping it kills every process that uses the directory, then
+/// removes it.
 #[derive(Debug)]
 struct Ground {
-    /// `None`: it stays when everything in it has ended.
+    /// `None` if the directory is to be kept.
     directory: Option<TempDir>,
     path: PathBuf,
 }
@@ -83,7 +88,7 @@ impl Cluster {
         &self.ground.path
     }
 
-    /// Leaves the directory behind when everything in it has ended.
+    /// Keeps the directory after the cluster is dropped. The processes are still killed.
     pub fn keep(&mut self) -> &Path {
         if let Some(directory) = self.ground.directory.take() {
             let _ = directory.keep();
@@ -105,19 +110,19 @@ impl Cluster {
         self.hosts.iter().map(|host| host.name.clone()).collect()
     }
 
-    /// `host:port` of every database, by name.
+    /// Returns the `host:port` of every database, by node name.
     pub fn databases(&self) -> BTreeMap<String, String> {
         let address = |host: &Host| (host.name.clone(), host.ports.database.address());
         self.hosts.iter().map(address).collect()
     }
 
-    /// Starts the daemon of a host, for the first time or again.
+    /// Starts or restarts a host's daemon.
     pub fn start_daemon(&mut self, name: &str) -> Result<(), Error> {
         let command = self.tools.command();
         self.host_mut(name)?.start(command)
     }
 
-    /// A release at the origin, with the URL where daemons get it.
+    /// Builds a release on the download server, and returns it with its URL.
     pub async fn publish(&self, recipe: &Recipe, name: &str) -> Result<(Release, String), Error> {
         let Some(origin) = &self.origin else {
             return Err(Error("the download server is stopped".to_owned()));
@@ -127,7 +132,7 @@ impl Cluster {
         Ok((release, origin.url(name)))
     }
 
-    /// The same for a release that lies there already.
+    /// Copies an existing release to the download server, and returns it with its URL.
     pub async fn serve(&self, release: &Release) -> Result<(Release, String), Error> {
         let Some(origin) = &self.origin else {
             return Err(Error("the download server is stopped".to_owned()));
@@ -137,21 +142,21 @@ impl Cluster {
         Ok((served, origin.url(&name)))
     }
 
-    /// Closes the origin's port.
+    /// Stops the download server and closes its port.
     pub async fn stop_origin(&mut self) {
         if let Some(origin) = self.origin.take() {
             origin.stop().await;
         }
     }
 
-    /// The first daemon that ended without being told to.
+    /// Returns an error message for the first daemon that has exited unexpectedly.
     pub fn daemon_ended(&mut self) -> Option<String> {
         self.hosts.iter_mut().find_map(Host::ended)
     }
 }
 
 impl Tools {
-    /// `aegis-updates`, without arguments yet.
+    /// Returns an `aegis-updates` command without arguments.
     pub fn command(&self) -> Command {
         let mut command = Command::new(&self.updater);
         command.envs(self.environment.iter().map(|(name, value)| (name, value)));

@@ -1,10 +1,13 @@
-//! I10, by the log alone: a plan that has just ended says truly which nodes run what.
+//! I10, checked on the replicated state alone: the status of a plan that has just ended matches
+//! what its nodes run. `final_status` checks the same invariant on observed processes.
 
 use aegis_updates::machine::state::State;
 use aegis_updates::plans::plan::{Plan, Status};
 use aegis_updates::plans::progress;
 use aegis_updates::plans::spec::Kind;
 
+/// Checks that every node of a `Completed` plan reports its version, and that no node of a
+/// `RolledBack` update still runs its binary.
 pub fn ended_truly(state: &State, plan: &Plan) -> Result<(), String> {
     for (name, progress) in &plan.nodes {
         let Some(node) = state.nodes.get(name) else {
@@ -16,11 +19,12 @@ pub fn ended_truly(state: &State, plan: &Plan) -> Result<(), String> {
         match plan.status {
             Status::Completed => {
                 let version = node.database.version.as_deref() == Some(target.version.as_str());
-                // The newest report may say that it fell ill since, but not that it runs something else.
+                // The latest report may show that the database has since become unhealthy, but not
+                // that it runs another version.
                 let fell_ill = !node.database.healthy && node.database.version.is_none();
                 if progress.status != progress::Status::Updated || (!version && !fell_ill) {
                     return Err(format!(
-                        "{} is Completed, {name} is {} and said {:?}",
+                        "{} is Completed, but {name} is {} and reported version {:?}",
                         plan.id,
                         progress.status.name(),
                         node.database.version
@@ -33,7 +37,10 @@ pub fn ended_truly(state: &State, plan: &Plan) -> Result<(), String> {
                     .as_ref()
                     .is_some_and(|back| back.digest != target.digest);
                 if moved && progress.permitted && node.database.digest == Some(target.digest) {
-                    return Err(format!("{} is RolledBack, {name} runs its binary", plan.id));
+                    return Err(format!(
+                        "{} is RolledBack, but {name} still runs its binary",
+                        plan.id
+                    ));
                 }
             }
             _ => {}

@@ -1,4 +1,5 @@
-//! A record of a good roll, made by hand, and single lines with which tests spoil it.
+//! Fixtures for testing the rules: a synthetic trace of a correct update, and constructors for
+//! events that make it violate an invariant.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +13,8 @@ use aegis_updates::journal::fact::Fact;
 
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];
 
-/// Three nodes from `old` to `new`: n2 and n3 in the term of n1, then n1 in that of n2.
+/// Returns a trace in which three nodes are updated from `old` to `new`: n2 and n3 while n1 is the
+/// leader, then n1 while n2 is.
 pub fn good() -> Tape {
     let mut lines = members();
     for name in NAMES {
@@ -64,7 +66,7 @@ fn members() -> Vec<Line> {
         .collect()
 }
 
-/// One node's way, as journal, processes, health and install path tell it.
+/// Returns the journal, process, health and install path events of one node's update.
 fn pass(plan: PlanId, turn: u64, name: &str, term: u64, leader: u64) -> Vec<Line> {
     let (index, ms) = (10 + 10 * turn, 3_000 + 700 * turn);
     let generation = generation(1);
@@ -137,7 +139,7 @@ pub fn granted(index: u64, name: &str, number: u64, goal: &str, evidence: Vec<Ev
     fact(index, 2, granted)
 }
 
-/// The same take by another leader.
+/// Changes the leader that is recorded in a grant.
 pub fn taken_by(member: u64, mut line: Line) -> Line {
     if let Line::Fact(Written {
         fact: Fact::Granted { leader, .. },
@@ -212,7 +214,7 @@ pub fn path(at_ms: u64, name: &str, sha256: Option<&str>, mode: u32) -> Line {
     })
 }
 
-/// From 3 s to 7 s.
+/// Returns a fault that lasts from 3 s to 7 s.
 pub fn fault(kind: &str, daemons: &[&str], databases: &[&str]) -> Line {
     let set = |names: &[&str]| -> BTreeSet<String> {
         names.iter().map(|name| (*name).to_owned()).collect()
@@ -241,7 +243,8 @@ pub fn rest(at_ms: u64, status: &str) -> Line {
     })
 }
 
-/// A fact whose time follows from its index, after everything in the good record.
+/// Returns a journal fact at log index `index`. An index below 1,000 is timed after all events of
+/// `valid_trace`. A larger one is also used as the time in milliseconds.
 pub fn fact(index: u64, term: u64, fact: Fact) -> Line {
     let at_ms = if index < 1_000 { 8_000 + index } else { index };
     at(index, at_ms, term, fact)

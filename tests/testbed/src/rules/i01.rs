@@ -1,5 +1,8 @@
-//! I1: on the evidence that an accepted grant recorded, enough databases stay healthy; and never more slots are held
-//! by nodes that served when they got them than the plan allows.
+//! I1: enough databases stay available.
+//!
+//! The health samples recorded in a grant (the decision to disrupt a node) must show at least
+//! `min_available` other healthy databases. Each granted node holds a slot, and nodes that were
+//! healthy when granted may hold at most `max_unavailable` slots.
 
 use super::of_facts;
 use super::standing::{Standing, seen};
@@ -34,17 +37,17 @@ pub fn judge(before: &Standing, _term: u64, fact: &Fact) -> Result<(), String> {
     let allowed = before.strategy.max_unavailable as usize;
     if slots > allowed {
         return Err(format!(
-            "{slots} slots are held by nodes that served, {allowed} are allowed"
+            "{slots} slots are held by nodes that were serving, but the limit is {allowed}"
         ));
     }
-    // A node that is rolled back because it is sick asks for nobody's health.
+    // Rolling back an unhealthy node does not require other nodes to be healthy.
     if goal == "update" || (*first && own != Some(false)) {
         return enough_stay(before, node, evidence);
     }
     Ok(())
 }
 
-/// LocalHost `node` as many databases are healthy as must be.
+/// Checks that enough databases other than `node` are healthy and hold no slot.
 pub fn enough_stay(
     before: &Standing,
     node: &NodeName,
@@ -58,7 +61,7 @@ pub fn enough_stay(
         return Ok(());
     }
     Err(format!(
-        "{node} was taken with {healthy} healthy others, {needed} are needed"
+        "{node} was granted with {healthy} healthy others, but {needed} are required"
     ))
 }
 
@@ -99,7 +102,7 @@ mod tests {
             node: "n4".parse().unwrap(),
             member: MemberId(4),
         };
-        // Of four, three must stay.
+        // With four members, three must stay healthy.
         assert_eq!(with(joined, all_healthy()).len(), 1);
         let removed = || Fact::NodeRemoved {
             node: "n3".parse().unwrap(),

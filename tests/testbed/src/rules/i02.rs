@@ -1,14 +1,16 @@
-//! I2: nodes that served and are down by plan are at no moment more than `max_unavailable`, in real time: by
-//! the ends of processes and the databases' own answers, whatever the journal says.
+//! I2: plans never have more than `max_unavailable` serving nodes down at the same instant.
+//!
+//! Downtime is measured from process exits and health probes. The journal is used only to attribute
+//! a stop to a plan.
 
 use crate::tape::{Process, Tape};
 use aegis_updates::fleet::intent::PermitKind;
 use aegis_updates::journal::fact::Fact;
 
-/// A database counts as one that served when it was healthy this long before its end; a health answer is
-/// asked for each 50 ms, and waited for on a busy machine.
+/// A database counts as serving if it was healthy this long before it exited. The margin covers the
+/// 50 ms probe interval and slow responses on a busy machine.
 const BEFORE_MS: u64 = 600;
-/// An end is seen at most so much later than the next process begins.
+/// The observer may notice an exit up to this long after the next process has started.
 const SEEN_LATE_MS: u64 = 1_000;
 
 pub fn check(tape: &Tape) -> Vec<String> {
@@ -38,19 +40,20 @@ pub fn check(tape: &Tape) -> Vec<String> {
     found
 }
 
-/// These are down at one moment, as whoever judges can see it.
+/// Checks the set of nodes that plans have down at one instant against the limit.
 pub fn judge<T: ToString>(down: &[T], allowed: usize) -> Result<(), String> {
     if down.len() <= allowed {
         return Ok(());
     }
     let down: Vec<String> = down.iter().map(T::to_string).collect();
     Err(format!(
-        "{} are down by plan together, {allowed} are allowed",
+        "plans took {} down together, but the limit is {allowed}",
         down.join(", ")
     ))
 }
 
-/// When the database's next process began: on a busy machine an end may be seen only after that one has answered.
+/// Returns the start time of the database's next process. On a busy machine, the observer may
+/// notice an exit only after that process has already become healthy.
 fn next_start(tape: &Tape, process: &Process, end: u64) -> u64 {
     let later = tape.processes().filter(|other| {
         other.database == process.database
@@ -61,7 +64,8 @@ fn next_start(tape: &Tape, process: &Process, end: u64) -> u64 {
     starts.min().unwrap_or(u64::MAX)
 }
 
-/// It served, was stopped past a restart permit of its node, and no fault had hurt it.
+/// Returns whether a plan stopped this process: it was serving, its node had received a restart
+/// permit, and no fault affected it.
 fn by_plan(tape: &Tape, process: &Process) -> bool {
     let Some(end) = process.ended_ms else {
         return false;
@@ -100,8 +104,8 @@ mod tests {
         assert!(check(&tape)[0].contains("together"));
     }
 
-    /// Round 142 of a loaded machine: the end was seen after the next process had answered, and the database
-    /// counted as down until it was next told to stop.
+    /// On a loaded machine, an exit can be noticed after the next process is already healthy. The
+    /// database must not count as down from then until its next restart.
     #[test]
     fn an_end_that_is_seen_late_is_no_time_down() {
         let mut tape = good();

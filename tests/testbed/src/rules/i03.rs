@@ -1,6 +1,9 @@
-//! I3: no node is taken for an update while another, on the recorded evidence, is unhealthy or unknown. Slot holders
-//! are in hand already; a skipped node does not block; sick nodes of the plan do not wait for one another. A person may
-//! override this gate by its name.
+//! I3: no update is granted while the recorded health samples show another node as unhealthy or
+//! unknown.
+//!
+//! Nodes that are already being updated (they hold a slot) and skipped nodes are exempt. Unhealthy
+//! nodes of the same plan do not block each other. An operator can also override the `outsiders`
+//! check.
 
 use super::of_facts;
 use super::standing::{Standing, seen};

@@ -1,5 +1,8 @@
-//! I4: the node of the leader of the grant's own term is never taken first, unless the handoff is recorded as failed
-//! in that term or there is one voter; and a drain permit is accepted only in its grant's term.
+//! I4: the leader's node is not disrupted while it leads.
+//!
+//! It gets no new slot (the right to be down for an update) unless it is the only voter or a failed
+//! leadership transfer is recorded in that term. A drain permit is accepted only in the term of its
+//! grant.
 
 use super::of_facts;
 use super::standing::Standing;
@@ -36,7 +39,7 @@ pub fn judge(before: &Standing, term: u64, fact: &Fact) -> Result<(), String> {
             let granted = before.nodes.get(node).and_then(|node| node.granted);
             if granted != Some((*generation, term)) {
                 return Err(format!(
-                    "{node} began in term {term} what was taken as {granted:?}"
+                    "the drain of {node} began in term {term}, but its grant (generation, term) is {granted:?}"
                 ));
             }
             Ok(())

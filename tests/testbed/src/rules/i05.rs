@@ -1,5 +1,6 @@
-//! I5: every database process runs bytes that a plan verified on that node before, or kept there: by
-//! `/proc/PID/exe`, not by any path.
+//! I5: every database process runs the initial binary, one that a plan has verified on that node,
+//! or one saved there for rollback. Binaries are identified by hashing `/proc/PID/exe`, not by
+//! their path.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -7,9 +8,9 @@ use std::fmt::Display;
 use crate::tape::{Plan, Process, Tape};
 use aegis_updates::journal::fact::Fact;
 
-/// A process that was gone sooner could not be hashed.
+/// A process that lived for less than this may have exited before it could be hashed.
 const LIFE_MS: u64 = 1_000;
-/// Between the clock of the journal and that of the observer.
+/// The tolerated skew between the journal's clock and the observer's.
 const SLACK_MS: u64 = 200;
 
 pub fn check(tape: &Tape) -> Vec<String> {
@@ -19,7 +20,7 @@ pub fn check(tape: &Tape) -> Vec<String> {
             let Some(sha256) = &process.sha256 else {
                 let end = process.ended_ms.unwrap_or(tape.header.to_ms);
                 return (end.saturating_sub(process.started_ms) > LIFE_MS)
-                    .then(|| format!("{name} ran unknown bytes (pid {})", process.pid));
+                    .then(|| format!("{name} ran an unknown binary (pid {})", process.pid));
             };
             let staged = tape.plans().filter(|plan| is_staged(tape, process, plan));
             let judged = judge(
@@ -34,7 +35,7 @@ pub fn check(tape: &Tape) -> Vec<String> {
         .collect()
 }
 
-/// What was started: the binary of before any plan, one that a plan verified there, or one kept to go back to.
+/// Checks that `started` is the initial binary, a staged one or a rollback target.
 pub fn judge<T: Ord + Display>(
     started: T,
     first: T,
@@ -49,7 +50,7 @@ pub fn judge<T: Ord + Display>(
     ))
 }
 
-/// The rollback targets that a node's preflights named.
+/// Returns the digests of the rollback targets in a node's preflight reports.
 fn kept(tape: &Tape, name: &str) -> BTreeSet<String> {
     let targets = tape.all_facts().filter_map(|written| match &written.fact {
         Fact::Preflight {
@@ -62,7 +63,7 @@ fn kept(tape: &Tape, name: &str) -> BTreeSet<String> {
     targets.collect()
 }
 
-/// The plan called the node staged before the process began.
+/// Returns whether the plan marked the node as `Staged` before the process started.
 fn is_staged(tape: &Tape, process: &Process, plan: &Plan) -> bool {
     tape.all_facts().any(|written| match &written.fact {
         Fact::NodeStatus {

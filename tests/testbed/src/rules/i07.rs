@@ -1,5 +1,8 @@
-//! I7: at most one generation acts on a host, and nothing new starts before an older action ended: no two
-//! processes live on one data directory, and no older generation is heard after a newer one.
+//! I7: at most one generation acts on a host, and an action starts only after the previous one has
+//! ended. A generation is a per-node counter that increases with each instruction from the leader.
+//!
+//! In a trace, no two processes may use one data directory at the same time, and no fact may carry
+//! an older generation than an earlier one.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +12,8 @@ use crate::tape::{Line, Process, Tape};
 use aegis_updates::base::ids::Generation;
 use aegis_updates::journal::fact::Fact;
 
-/// The kernel tells a start to 10 ms; an end is seen at the next look.
+/// The kernel reports a start time to within 10 ms, and an exit is noticed only at the observer's
+/// next check.
 const SLACK_MS: u64 = 50;
 
 pub fn check(tape: &Tape) -> Vec<String> {
@@ -39,7 +43,8 @@ pub fn judge(before: &Standing, _term: u64, fact: &Fact) -> Result<(), String> {
     acts(generation, known.unwrap_or_default(), None).map_err(|why| format!("{node}: {why}"))
 }
 
-/// An effect starts for `generation` on a host whose newest acting generation was `newest`.
+/// Checks that an action for `generation` may start. `newest` is the newest generation that has
+/// acted on the host, and `running` is the action in progress, if any.
 pub fn acts(
     generation: Generation,
     newest: Generation,

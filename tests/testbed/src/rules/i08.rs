@@ -1,5 +1,8 @@
-//! I8: generations only grow, each is answered once, attempts of a permit only grow, and a sound release is
-//! started once for an update that nothing else disturbed.
+//! I8: no step takes effect twice.
+//!
+//! A node's generation (a counter that increases with each instruction from the leader) and its
+//! permit attempts only increase, and each generation has one result. Without faults, an update to
+//! a working release starts the database only once.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +12,7 @@ use crate::tape::{Tape, Written};
 use aegis_updates::base::ids::{Generation, NodeName};
 use aegis_updates::journal::fact::Fact;
 
-/// Between the clock of the journal and that of the observer.
+/// The tolerated skew between the journal's clock and the observer's.
 const SLACK_MS: u64 = 200;
 
 pub fn check(tape: &Tape) -> Vec<String> {
@@ -38,7 +41,7 @@ pub fn judge(before: &Standing, _term: u64, fact: &Fact) -> Result<(), String> {
             let known = known.filter(|node| node.newest == *generation);
             match known.and_then(|node| node.attempts.get(kind)) {
                 Some(newest) if newest >= attempt => Err(format!(
-                    "{node} began {kind:?} of {generation} as attempt {attempt} after {newest}"
+                    "{node} got the {kind:?} permit of {generation} as attempt {attempt} after attempt {newest}"
                 )),
                 _ => Ok(()),
             }
@@ -48,7 +51,7 @@ pub fn judge(before: &Standing, _term: u64, fact: &Fact) -> Result<(), String> {
         } => {
             let known = before.nodes.get(node);
             if known.is_some_and(|node| node.newest == *generation && node.answered) {
-                return Err(format!("{node} answered {generation} twice"));
+                return Err(format!("{node} reported a result for {generation} twice"));
             }
             Ok(())
         }
@@ -56,7 +59,7 @@ pub fn judge(before: &Standing, _term: u64, fact: &Fact) -> Result<(), String> {
     }
 }
 
-/// No node has an older generation than it was `seen` with.
+/// Checks that no node's generation is lower than the one in `seen`, and updates `seen`.
 pub fn grow<'a>(
     seen: &mut BTreeMap<NodeName, Generation>,
     nodes: impl Iterator<Item = (&'a NodeName, Generation)>,
@@ -65,14 +68,17 @@ pub fn grow<'a>(
     for (name, generation) in nodes {
         let known = seen.entry(name.clone()).or_default();
         if generation < *known {
-            fallen = Err(format!("{name} fell from {known} to {generation}"));
+            fallen = Err(format!(
+                "the generation of {name} decreased from {known} to {generation}"
+            ));
         }
         *known = generation;
     }
     fallen
 }
 
-/// `times` for one generation; what an isolated host restores by itself is one more.
+/// Checks that an action took effect at most `allowed` times in one generation. An isolated host is
+/// allowed one more, because it may restore its database on its own.
 pub fn once(what: &str, times: u32, allowed: u32, alone: bool) -> Result<(), String> {
     if times <= allowed + u32::from(alone) {
         return Ok(());
@@ -82,7 +88,8 @@ pub fn once(what: &str, times: u32, allowed: u32, alone: bool) -> Result<(), Str
     ))
 }
 
-/// Processes that began between the grant of an update and its host's answer.
+/// Checks that at most one process started between the grant of an update and the host's `updated`
+/// result.
 fn starts(tape: &Tape, answered: &Written) -> Option<String> {
     let Fact::Answered {
         plan,

@@ -1,5 +1,5 @@
-//! I9: whenever anybody looks, the install path is exactly an old or a new file: its bytes whole, its mode and
-//! owner as they were.
+//! I9: the install path always holds a complete old or new binary, with its original mode and
+//! owner. A path that was never observed also counts as a violation.
 
 use std::collections::BTreeMap;
 

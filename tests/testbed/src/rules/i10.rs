@@ -1,6 +1,8 @@
-//! I10: a plan that ended says what runs: `Completed` only with its version and bytes on every node,
-//! `RolledBack` with them on none, and a mixed cluster only as `Failed` or `Cancelled`, shown as mixed and with
-//! what can be done next.
+//! I10: a plan's final status matches the observed processes.
+//!
+//! `Completed` requires the plan's version and binary on every node, and `RolledBack` requires the
+//! binary on none. Mixed versions are allowed only with `Failed` or `Cancelled`, and the API must
+//! then report them and suggest next steps.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +13,7 @@ pub fn check(tape: &Tape) -> Vec<String> {
     for rest in tape.rests() {
         match tape.plans().find(|plan| plan.id == rest.plan) {
             Some(plan) => found.extend(ended(tape, rest, plan)),
-            None => found.push(format!("{} is not described in the record", rest.plan)),
+            None => found.push(format!("{} is not described in the trace", rest.plan)),
         }
     }
     found
@@ -20,7 +22,7 @@ pub fn check(tape: &Tape) -> Vec<String> {
 fn ended(tape: &Tape, rest: &Rest, plan: &Plan) -> Vec<String> {
     let nodes = tape.nodes_of(&rest.plan);
     let mut running = running_at(tape, rest.at_ms);
-    // What a node outside the plan runs is not the plan's affair.
+    // Ignore nodes that are not part of the plan.
     running.retain(|name, _| nodes.contains(name));
     let mut found = Vec::new();
     for name in nodes {
@@ -44,7 +46,7 @@ fn ended(tape: &Tape, rest: &Rest, plan: &Plan) -> Vec<String> {
     let is_final = ended_mixed || ["Completed", "RolledBack"].contains(&rest.status.as_str());
     if is_final && kinds.len() > 1 && !(ended_mixed && rest.mixed && rest.next > 0) {
         found.push(format!(
-            "{} is {} over a mixed cluster: said mixed {}, with {} things to do",
+            "{} is {} on a mixed cluster, but reported mixed={} and {} next steps",
             plan.id, rest.status, rest.mixed, rest.next
         ));
     }

@@ -1,5 +1,5 @@
-//! I11: after the faults stop, the plan reaches a final or operator-wait status within its bound, and no node
-//! whose database is healthy is left out of traffic.
+//! I11: once faults stop, every plan ends or waits for an operator within its deadline, and no node
+//! with a healthy database stays drained.
 
 use crate::tape::Tape;
 

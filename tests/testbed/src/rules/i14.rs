@@ -1,15 +1,16 @@
-//! I14: members at the same applied index have the same state digest. (That image, load, digest is the identity
-//! is judged where a daemon restarts.)
+//! I14: members at the same applied index have the same state digest. That a Raft snapshot
+//! preserves the digest is checked separately, where a test restarts a daemon.
 
 use aegis_updates::base::digest::Digest;
 use aegis_updates::base::ids::MemberId;
 
+/// Compares a member's `digest` with the `known` digest of another member at the same index.
 pub fn judge(member: MemberId, index: usize, known: Digest, digest: Digest) -> Result<(), String> {
     if known == digest {
         return Ok(());
     }
     Err(format!(
-        "member {member} at {index} has {}, another had {}",
+        "member {member} has digest {} at index {index}, but another member had {}",
         digest.short(),
         known.short()
     ))

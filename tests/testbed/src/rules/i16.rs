@@ -1,5 +1,8 @@
-//! I16: an update that needs approvals begins only when it has them: by distinct keys, of tokens that are not revoked, of
-//! others than its maker, each a good signature over its revision and its digest. When one expires is not in the journal.
+//! I16: an update starts only with the required approvals.
+//!
+//! They must come from distinct keys and unrevoked tokens, and not from the plan's author. Each
+//! must be a valid signature over the plan's revision and digest. Expiry is not checked, because
+//! the journal does not record it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,13 +14,13 @@ use aegis_updates::releases::certificate::is_by;
 
 use crate::tape::Tape;
 
-/// Who must approve, and who can, at one place of the journal.
+/// The approval requirements, approver keys and approvals at one position in the journal.
 #[derive(Default)]
 struct Known<'a> {
     needed: usize,
     keys: BTreeMap<&'a str, &'a Base64>,
     scopes: BTreeMap<&'a NodeName, (&'a BTreeSet<NodeName>, &'a BTreeSet<String>)>,
-    /// The maker and the revision of each update.
+    /// The author and revision of each update plan.
     updates: BTreeMap<PlanId, (&'a str, u64)>,
     approvals: Vec<&'a Fact>,
 }
@@ -69,6 +72,7 @@ pub fn check(tape: &Tape) -> Vec<String> {
 }
 
 impl Known<'_> {
+    /// Returns a violation if the plan lacks a required approval.
     fn lacks(&self, tape: &Tape, plan: PlanId) -> Option<String> {
         let (maker, revision) = *self.updates.get(&plan)?;
         let described = tape
@@ -126,7 +130,8 @@ mod tests {
     const PLAN: PlanId = PlanId(1);
     const SIGNED: &str = "plan p-1\nrevision 1\nsha256 new\n";
 
-    /// A token with the key of this number, and its approval.
+    /// Returns the facts that create a token with a key derived from `number` and record its
+    /// approval.
     fn approves(by: &str, number: u8, statement: &str) -> Vec<Fact> {
         let pair = Ed25519KeyPair::from_seed_unchecked(&[number; 32]).unwrap();
         let key = Base64::from(pair.public_key().as_ref().to_vec());
@@ -145,7 +150,8 @@ mod tests {
         vec![made, approved]
     }
 
-    /// Two must approve, and Anna has.
+    /// Checks a plan that needs two approvals and starts after Anna's approval and the facts in
+    /// `more`.
     fn begun_after(more: Vec<Fact>) -> Vec<String> {
         let needed = Fact::SettingsChanged {
             url_allow: Vec::new(),

@@ -1,5 +1,8 @@
-//! I17: no node is given a release after it was revoked, or quarantined for another reason, unless somebody let it in again.
-//! What else never goes back is judged where the state is seen.
+//! I17: no update is granted for a release that is revoked or otherwise quarantined, unless the
+//! quarantine has been lifted.
+//!
+//! The rest of I17, that metadata versions and cache epochs never regress, needs the cluster state
+//! and is checked in the simulation.
 
 use aegis_updates::journal::fact::Fact;
 

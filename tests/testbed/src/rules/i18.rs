@@ -1,5 +1,5 @@
-//! I18: what clients saw acknowledged is there afterwards, always; and no client request fails, unless a fault
-//! or a release took a database away while it served.
+//! I18: acknowledged writes are never lost, and no client request fails unless a fault or a bad
+//! release takes down a serving database.
 
 use crate::tape::{Line, Tape};
 

@@ -1,5 +1,8 @@
-//! I19: while the writer fence is up no fenced write takes effect, and none is acknowledged that did not; the fence comes
-//! down in its time; it does not go up while a node is in hand.
+//! I19: the write fence, which blocks changes to operator-managed state during a state snapshot, is
+//! respected.
+//!
+//! No fenced write takes effect while the fence is up, and every acknowledged write does take
+//! effect. The fence is lifted in time, and is never raised while a node is being updated.
 
 use aegis_updates::base::ids::SnapshotId;
 use aegis_updates::base::limits::{FENCE_MAX, RUN_STEP_MAX};
@@ -8,13 +11,14 @@ use aegis_updates::journal::fact::Fact;
 use super::standing::Standing;
 use crate::tape::{Line, Tape, Written};
 
-/// The deadline is looked at with the next entry, and the clock moves by so much from one to the next.
+/// The fence's deadline is checked only when the next entry is applied, and the clock can advance
+/// by `RUN_STEP_MAX` between entries.
 const UP_MAX_MS: u64 = FENCE_MAX.0 + RUN_STEP_MAX.0;
 
 struct Fence<'a> {
     snapshot: SnapshotId,
     index: u64,
-    /// The newest record when it went up.
+    /// The latest journal fact when the fence was raised.
     first: Option<&'a Written>,
     end: Option<&'a Written>,
 }
@@ -42,7 +46,8 @@ fn fences(tape: &Tape) -> impl Iterator<Item = Fence<'_>> {
     })
 }
 
-/// The longest time for which a fence was up, by the cluster's clock, which stands still in an election.
+/// Returns the longest time that a fence was up, in the cluster's run time, which does not advance
+/// during an election.
 pub fn longest_ms(tape: &Tape) -> u64 {
     let each = fences(tape).filter_map(|fence| fence.up_ms());
     each.max().unwrap_or_default()
@@ -91,7 +96,7 @@ fn of_fence(tape: &Tape, fence: &Fence<'_>) -> Vec<String> {
     found
 }
 
-/// Only commands that a fence refuses record these.
+/// Returns whether `fact` can come only from a command that the fence rejects.
 const fn is_fenced(fact: &Fact) -> bool {
     matches!(
         fact,
@@ -111,7 +116,8 @@ mod tests {
     use super::super::fabricated::{fact, good, token_made};
     use super::*;
 
-    /// A fence from entry `index` to entry `end`, and a write that was made at entry 60.
+    /// Checks a trace with a fence from entry `index` to entry `end`, a token created at entry 60,
+    /// and one request for `token`.
     fn judged(index: u64, end: Option<u64>, token: &str, status: u16) -> Vec<String> {
         let (mut tape, snapshot, token) = (good(), SnapshotId(1), token.to_owned());
         let proposed = Fact::SnapshotProposed {

@@ -1,4 +1,5 @@
-//! I20: no cached value below its floor is served: not by any member, once an invalidation was acknowledged by one.
+//! I20: after any member has acknowledged a cache invalidation, no member serves a value from
+//! before that key's minimum cache epoch.
 
 use crate::tape::{Line, Tape};
 
@@ -19,6 +20,7 @@ pub fn check(tape: &Tape) -> Vec<String> {
     stale.collect()
 }
 
+/// Returns the highest epoch at which the key had been invalidated by `asked_us`.
 fn floor(tape: &Tape, of: &str, asked_us: u64) -> u64 {
     let floors = tape.lines.iter().filter_map(|line| match line {
         Line::Floor { at_us, key, epoch } if key == of && *at_us <= asked_us => Some(*epoch),

@@ -1,5 +1,5 @@
-//! I21: the way back stays open until the point of no return. Behind it a rollback is refused up front, and nothing goes
-//! back by itself.
+//! I21: a rollback is possible until the plan's point of no return. After it, a rollback request is
+//! rejected before it starts, and no rollback happens automatically.
 
 use std::collections::BTreeSet;
 
@@ -13,13 +13,15 @@ pub fn check(tape: &Tape) -> Vec<String> {
         match &written.fact {
             Fact::NoReturn { plan, .. } => drop(passed.insert(*plan)),
             Fact::PlanStatus { plan, to, .. } if to == "RollingBack" && passed.contains(plan) => {
-                found.push(format!("{plan} turned behind its point of no return"));
+                found.push(format!(
+                    "{plan} started a rollback after its point of no return"
+                ));
             }
             Fact::Granted {
                 plan, node, goal, ..
             } if goal == "rollback" && passed.contains(plan) => {
                 found.push(format!(
-                    "{node} goes back behind the point of no return of {plan}"
+                    "{node} was granted a rollback after the point of no return of {plan}"
                 ));
             }
             _ => {}
@@ -32,9 +34,11 @@ pub fn check(tape: &Tape) -> Vec<String> {
         match (passed.contains(plan), refused.as_deref()) {
             (true, Some("past_no_return")) | (false, None) => {}
             (true, other) => found.push(format!(
-                "{plan} has no way back, and who asked was told {other:?}"
+                "{plan} is past its point of no return, but a rollback request returned {other:?}"
             )),
-            (false, Some(why)) => found.push(format!("the way back of {plan} was refused: {why}")),
+            (false, Some(why)) => found.push(format!(
+                "the rollback of {plan} was rejected before its point of no return: {why}"
+            )),
         }
     }
     found

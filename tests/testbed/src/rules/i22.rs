@@ -1,5 +1,8 @@
-//! I22: no permit is accepted while faults leave no quorum; an outage within the grace is not called a loss; and
-//! a sound release fails on no node for a change of leader alone.
+//! I22: plans handle leader changes and quorum loss correctly.
+//!
+//! No permit (a short lease to drain, restart or start a database) is accepted while faults leave
+//! no quorum. An outage within the grace period is not recorded as a quorum loss. A leader change
+//! alone never makes a working release fail on a node.
 
 use std::collections::BTreeSet;
 
@@ -7,13 +10,16 @@ use crate::tape::{Line, Tape};
 use aegis_updates::base::numbers::majority;
 use aegis_updates::journal::fact::Fact;
 
-/// What was appended just before the fault, or is stamped by a leader that has just woken.
+/// `SETTLE_MS` and `WAKE_MS` exclude the start and the end of a fault. An entry there may have been
+/// appended just before the fault, or timestamped by a leader that has just resumed.
 const SETTLE_MS: u64 = 1_500;
 const WAKE_MS: u64 = 300;
-/// The sampler asks now and then, and waits for answers.
+/// The measurement error of an outage, because the sampler polls at intervals and waits for
+/// responses.
 const COARSE_MS: u64 = 2_000;
 const BETWEEN_REQUESTS_MS: u64 = 200;
-/// The loss is told when there is a quorum again, by an election on a busy machine.
+/// How long after an outage the loss may be recorded. Recording it needs a quorum and an election,
+/// which is slow on a busy machine.
 const TOLD_WITHIN_MS: u64 = 15_000;
 
 pub fn check(tape: &Tape) -> Vec<String> {
@@ -26,7 +32,7 @@ pub fn check(tape: &Tape) -> Vec<String> {
                 let left = tape.header.nodes.len().saturating_sub(away.len());
                 if left < majority(tape.header.nodes.len()) {
                     found.push(format!(
-                        "{node} began at {} while {away:?} were away",
+                        "{node} got a permit at entry {} while {away:?} were away",
                         written.index
                     ));
                 }
@@ -70,7 +76,7 @@ pub fn check(tape: &Tape) -> Vec<String> {
     found
 }
 
-/// Daemons that could not take part at that moment.
+/// Returns the daemons that a fault made unavailable at `at_ms`.
 fn away(tape: &Tape, at_ms: u64) -> BTreeSet<&str> {
     let now = tape
         .faults()
@@ -79,17 +85,18 @@ fn away(tape: &Tape, at_ms: u64) -> BTreeSet<&str> {
         .collect()
 }
 
-/// The log calls the voters' quorum lost: for so long nothing was heard of it, as whoever judges can tell.
+/// Checks that a recorded quorum loss follows an outage longer than the grace period. `slack_ms` is
+/// the caller's measurement error.
 pub fn called_lost(silent_ms: u64, slack_ms: u64, grace_ms: u64) -> Result<(), String> {
     if silent_ms + slack_ms > grace_ms {
         return Ok(());
     }
     Err(format!(
-        "quorum was called lost after a silence of {silent_ms} ms, the grace is {grace_ms} ms"
+        "quorum was called lost after an outage of {silent_ms} ms, but the grace period is {grace_ms} ms"
     ))
 }
 
-/// The longest silence that may have been told by an entry of that moment.
+/// Returns the length of the longest outage that an entry at `at_ms` could be reporting.
 fn silent_before(tape: &Tape, at_ms: u64) -> u64 {
     let silences = silences(tape).into_iter();
     let told = silences
@@ -99,7 +106,7 @@ fn silent_before(tape: &Tape, at_ms: u64) -> u64 {
         .unwrap_or_default()
 }
 
-/// Requests that waited in vain one after the other tell of one silence.
+/// Returns the sampler's outages, merging those that follow each other closely.
 fn silences(tape: &Tape) -> Vec<(u64, u64)> {
     let mut silences: Vec<(u64, u64)> = Vec::new();
     for line in &tape.lines {

@@ -1,4 +1,5 @@
-//! I23: a request without the right role changes nothing, and no secret is in a place that was searched for them.
+//! I23: a request without the required role changes nothing, and no searched location contains a
+//! secret.
 
 use crate::tape::{Line, Tape};
 
@@ -19,7 +20,7 @@ pub fn check(tape: &Tape) -> Vec<String> {
         violations.extend(
             found
                 .iter()
-                .map(|secret| format!("in {place} lies {secret}")),
+                .map(|secret| format!("{place} contains {secret}")),
         );
     }
     let made = tape.tokens();
@@ -27,14 +28,14 @@ pub fn check(tape: &Tape) -> Vec<String> {
         let may_not = token.starts_with(INTRUDER) || matches!(status, 401 | 403);
         if may_not && made.contains(token) {
             violations.push(format!(
-                "{token} was made for somebody who may not (answered {status})"
+                "{token} was created for an unauthorized caller (HTTP {status})"
             ));
         }
     }
     violations
 }
 
-/// So begin the names of tokens that somebody asks for who is no administrator.
+/// The name prefix of tokens that tests request without the admin role.
 pub const INTRUDER: &str = "intruder";
 
 #[cfg(test)]

@@ -1,7 +1,12 @@
-//! What must always hold, one file each (docs/internals/invariants.md). `judge` there is a function of one fact and of how the
-//! cluster stood before it, so that the simulation, the explorer, the chaos net and real daemons are judged by the
-//! same words; `check` is a function of the whole record of a run, as seen from outside the daemons. Each has a test in
-//! which a record spoiled by hand makes it fail.
+//! Checks for the invariants in `docs/internals/invariants.md`, one module per invariant.
+//!
+//! A module's `check` function examines the whole trace of a run, which is recorded from outside
+//! the daemons, and returns one message per violation. Each has a test in which a deliberately
+//! corrupted trace makes it fail.
+//!
+//! Some modules also export checks that need no trace. `check_fact` evaluates one journal fact
+//! against the `JournalState` before it. The simulation, its explorer and the chaos tests call
+//! these too, so all suites share one implementation.
 
 pub mod standing;
 
@@ -34,7 +39,7 @@ use aegis_updates::journal::fact::Fact;
 use crate::tape::Tape;
 use standing::Standing;
 
-/// What one fact of the journal can break; it comes with the term of its entry.
+/// A check of one journal fact, given the preceding state and the term of the fact's entry.
 type FactRule = fn(&Standing, u64, &Fact) -> Result<(), String>;
 
 const OF_FACTS: [(&str, FactRule); 6] = [
@@ -46,7 +51,7 @@ const OF_FACTS: [(&str, FactRule); 6] = [
     ("I17", i17::judge),
 ];
 
-/// The first invariant that a fact breaks.
+/// Returns the number of the first invariant that `fact` violates, with a message.
 pub fn broken(before: &Standing, term: u64, fact: &Fact) -> Option<(&'static str, String)> {
     let judged = OF_FACTS.into_iter();
     judged
@@ -54,7 +59,7 @@ pub fn broken(before: &Standing, term: u64, fact: &Fact) -> Option<(&'static str
         .next()
 }
 
-/// All facts of a record against one rule.
+/// Replays all facts of a trace through one rule and returns the violations.
 fn of_facts(tape: &Tape, rule: FactRule) -> Vec<String> {
     let mut standing = Standing::new(tape.strategy());
     let mut found = Vec::new();
@@ -70,7 +75,7 @@ fn of_facts(tape: &Tape, rule: FactRule) -> Vec<String> {
     found
 }
 
-/// A rule gives one sentence for each violation.
+/// A check of a whole trace. Returns one message per violation.
 type Rule = fn(&Tape) -> Vec<String>;
 
 const RULES: [(&str, Rule); 18] = [
@@ -94,12 +99,12 @@ const RULES: [(&str, Rule); 18] = [
     ("I23", i23::check),
 ];
 
-/// Every rule's name with its violations.
+/// Runs every rule and returns each invariant's number with its violations.
 pub fn judge(tape: &Tape) -> Vec<(&'static str, Vec<String>)> {
     RULES.map(|(name, rule)| (name, rule(tape))).into()
 }
 
-/// All violations, each with the name of its rule.
+/// Returns all violations, each prefixed with its invariant's number.
 pub fn violations(tape: &Tape) -> Vec<String> {
     let named = |(name, found): (&str, Vec<String>)| {
         found

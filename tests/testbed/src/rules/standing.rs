@@ -1,5 +1,6 @@
-//! How the cluster stood just before a fact, which the journal's own rules judge it against. A net that has only the
-//! journal follows the facts from the first; one that sees the state may fill it in from there.
+//! The cluster state that per-fact rules need, as it was just before a journal fact. A suite that
+//! sees only the journal rebuilds it by applying every fact from the first. A suite that sees the
+//! real state can fill it in directly.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,39 +11,50 @@ use aegis_updates::journal::fact::Fact;
 use aegis_updates::plans::gates::Gate;
 use aegis_updates::plans::strategy::Strategy;
 
+/// The members, plans and restrictions at one position in the journal.
 #[derive(Debug, Clone, Default)]
 pub struct Standing {
-    /// Of the plan that is live.
+    /// The strategy of the active plan.
     pub strategy: Strategy,
-    /// Who is a member, and who was: a name keeps its generations.
+    /// Current and former members. Removed nodes are kept because a name's generations continue if
+    /// it rejoins.
     pub nodes: BTreeMap<NodeName, Node>,
+    /// The latest term in which a leadership transfer failed.
     pub handoff_failed_in: Option<u64>,
-    /// `None` until the log has said it.
+    /// The number of voters, or `None` until the journal has recorded a membership change.
     pub voters: Option<usize>,
-    /// The release of each plan, and those that no plan may bring.
+    /// The version that each plan installs.
     pub brings: BTreeMap<PlanId, String>,
+    /// The versions that no plan may install.
     pub quarantined: BTreeSet<String>,
-    /// Plans that somebody lets go on beside unhealthy and unknown nodes.
+    /// The plans for which an operator has overridden the check for other unhealthy or unknown
+    /// nodes.
     pub past_outsiders: BTreeSet<PlanId>,
 }
 
+/// The state of one node.
 #[derive(Debug, Clone, Default)]
 pub struct Node {
-    /// `None`: removed.
+    /// `None` if the node has been removed.
     pub member: Option<MemberId>,
-    /// While it holds a slot: whether it served when it got it.
+    /// `Some` while the node holds a slot (one unit of `max_unavailable`). The value is whether it
+    /// was healthy when granted.
     pub slot: Option<bool>,
-    /// The newest plan that it is part of, and whether that plan has skipped it.
+    /// The latest plan that includes the node, and whether that plan skipped it.
     pub part: Option<(PlanId, bool)>,
+    /// The newest generation, a per-node counter that increases with each instruction from the
+    /// leader.
     pub newest: Generation,
+    /// Whether the host has reported a result for the newest generation.
     pub answered: bool,
+    /// The generation and term of the latest grant.
     pub granted: Option<(Generation, u64)>,
-    /// The newest attempt of each permit of the newest generation.
+    /// The latest attempt of each kind of permit in the newest generation.
     pub attempts: BTreeMap<PermitKind, u64>,
 }
 
 impl Standing {
-    /// Before anything was written; all plans to come have this strategy.
+    /// Returns the state before the first fact. All plans are assumed to use `strategy`.
     pub fn new(strategy: Strategy) -> Self {
         Self {
             strategy,
@@ -54,12 +66,12 @@ impl Standing {
         self.nodes.iter().filter(|(_, node)| node.member.is_some())
     }
 
-    /// How many databases must stay healthy beside one that is taken.
+    /// Returns how many other databases must stay healthy while one is updated.
     pub fn healthy_min(&self) -> usize {
         self.strategy.min_available_of(self.members().count())
     }
 
-    /// Takes in what a fact changes.
+    /// Applies a fact to the state.
     pub fn take(&mut self, term: u64, fact: &Fact) {
         match fact {
             Fact::ClusterFormed { node, member, .. } | Fact::NodeJoined { node, member } => {
@@ -123,7 +135,7 @@ impl Standing {
         }
     }
 
-    /// What is forbidden or allowed for a while.
+    /// Applies quarantines and overrides of safety checks.
     fn take_order(&mut self, fact: &Fact) {
         match fact {
             Fact::Quarantined { version, .. } => {
@@ -148,7 +160,8 @@ impl Standing {
         self.nodes.entry(name.clone()).or_default()
     }
 
-    /// A newer generation begins with nothing answered and nothing permitted.
+    /// Returns the node, after advancing it to `generation` if that is newer. A new generation has
+    /// no result and no permits.
     fn acts(&mut self, name: &NodeName, generation: Generation) -> &mut Node {
         let node = self.node(name);
         if generation > node.newest {
@@ -160,7 +173,8 @@ impl Standing {
     }
 }
 
-/// What the evidence of a grant says of a node; `None` when it is not there, or too old to count.
+/// Returns a node's health according to a grant's samples, or `None` if its sample is missing or
+/// too old.
 pub fn seen(evidence: &[Evidence], name: &NodeName) -> Option<bool> {
     let of = evidence.iter().find(|seen| seen.node == *name);
     of.filter(|seen| seen.age_ms <= HEALTH_AGE_MAX.0)

@@ -1,4 +1,5 @@
-//! The balancer obeys readiness, closes what it must, and hides no failure; lost writes are found.
+//! Tests that the balancer follows readiness, closes connections to drained backends and hides no
+//! failures, and that the read-back detects lost writes.
 
 use aegis_updates_testbed::read_back::read_back;
 
@@ -27,7 +28,7 @@ async fn a_dead_daemon_takes_no_database_out_and_brings_no_drained_one_back() {
         }
     };
     rotation(&["n2", "n3"]).await;
-    // All daemons die: n1's last word was no, the others' yes.
+    // All daemons die. n1 last reported not ready, and the others ready.
     let addresses: Vec<String> = probes
         .drain(..)
         .map(|probe| probe.address.clone())
@@ -43,11 +44,11 @@ async fn a_dead_daemon_takes_no_database_out_and_brings_no_drained_one_back() {
     assert_eq!(
         balancer.in_rotation(),
         ["n2", "n3"],
-        "only last words and databases count"
+        "the rotation follows the last readiness and the databases' health"
     );
     assert!(
         log.acknowledged.iter().all(|write| write.backend != "n1"),
-        "a drained node gets nothing"
+        "a drained node receives no writes"
     );
 
     nodes.pop().unwrap().stop().await;

@@ -1,5 +1,6 @@
-//! Balancer, load, observer and report of the demo, on real reference nodes rolled by hand: the test
-//! does with plain signals and readiness what the product will do, well and badly.
+//! Tests of the testbed's own balancer, load generator, observer and report. They use real
+//! reference nodes but no daemons: the tests perform updates themselves, correctly and incorrectly,
+//! with signals and fake readiness endpoints.
 
 #[path = "../../../support/mod.rs"]
 mod support;

@@ -1,4 +1,5 @@
-//! The observer sees starts, ends, health, and the bytes that run.
+//! Tests that the observer records process starts and exits, health, and the digest of the running
+//! binary.
 
 use std::path::Path;
 
@@ -28,12 +29,12 @@ async fn the_observer_sees_starts_ends_digests_and_health() {
     })
     .await;
     place.set_fault("never-healthy").await;
-    seen("it is sick", |record| {
+    seen("the database is unhealthy", |record| {
         matches!(record.health_at("n1", u64::MAX), Some(Health::Sick { .. }))
     })
     .await;
     node.kill().await;
-    seen("it ended", |record| {
+    seen("the process has exited", |record| {
         record
             .processes
             .iter()
@@ -48,7 +49,7 @@ async fn the_observer_sees_starts_ends_digests_and_health() {
         (first.life.pid, first.digest.as_ref()),
         (pid, Some(&world.old.sha256))
     );
-    // The kernel's start time is cut to a clock tick.
+    // The kernel truncates the start time to a clock tick.
     assert!(
         first.started_at_ms + 20 >= began_ms,
         "{first:?} began at {began_ms}"
@@ -71,7 +72,7 @@ async fn a_digest_is_of_the_bytes_that_run_and_not_of_the_path() {
     copy(&world.new.path, &aside);
     std::fs::rename(&aside, &path).unwrap();
     let observer = world.observer();
-    wait_until(PATIENCE, "the observer saw it", || async {
+    wait_until(PATIENCE, "the observer has found the process", || async {
         observer.record().running("n1").is_some()
     })
     .await;
@@ -83,7 +84,7 @@ async fn a_digest_is_of_the_bytes_that_run_and_not_of_the_path() {
     node.stop().await;
 }
 
-/// Copies in a process of its own; see `Recipe::mint` on why.
+/// Copies in a child process to avoid "text file busy" (see `Recipe::build`).
 fn copy(from: &Path, to: &Path) {
     let status = std::process::Command::new("cp")
         .arg(from)

@@ -1,4 +1,5 @@
-//! A whole roll by hand: what the report says of a good one and of one without a drain.
+//! Performs a whole rolling update without daemons, with and without draining, and checks the
+//! report.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +16,7 @@ use crate::support::node::{Node, PATIENCE};
 use crate::support::wait::wait_until;
 use crate::world::{Probe, World, failures, load_plan, three_probes};
 
-/// Rolls every node to the new release by hand; `drained` as it must be, or not at all.
+/// Updates every node to the new release. Each node is drained first only if `drained` is set.
 async fn roll(world: &World, drained: bool) -> Act {
     let probes = three_probes().await;
     let mut nodes = world.start_all().await;
@@ -76,7 +77,7 @@ struct Roll<'a> {
 }
 
 impl<'a> Roll<'a> {
-    /// Takes one node from the old release to the new one.
+    /// Updates one node from the old release to the new one.
     async fn update(
         &mut self,
         index: usize,
@@ -88,7 +89,7 @@ impl<'a> Roll<'a> {
         self.facts.push(world.fact(&place.id, "Draining"));
         if drained {
             self.probes[index].say(503);
-            wait_until(PATIENCE, "the balancer obeys", || async {
+            wait_until(PATIENCE, "the balancer has drained the node", || async {
                 !self.in_rotation(&place.id) && self.balancer.in_flight(&place.id) == Some(0)
             })
             .await;
@@ -98,17 +99,21 @@ impl<'a> Roll<'a> {
         let failed = load.failed();
         nodes.remove(at.unwrap()).stop().await;
         if !drained {
-            // The balancer still sends requests there; however slow the clients, one meets nobody.
-            wait_until(PATIENCE, "a client met the stopped node", || async {
-                load.failed() > failed
-            })
+            // The balancer still routes to the stopped node. Wait for a failed request, however
+            // slow the clients are.
+            wait_until(
+                PATIENCE,
+                "a request to the stopped node has failed",
+                || async { load.failed() > failed },
+            )
             .await;
         }
         let node = place.start(&world.new.path);
         self.facts.push(world.fact(&place.id, "Verifying"));
         place.wait_healthy().await;
         nodes.push(node);
-        // It looks each 50 ms: a next node stopped sooner would seem down together with this one.
+        // The observer probes every 50 ms. If the next node stopped sooner, both would appear to be
+        // down at once.
         wait_seen(&self.observer, &place.id, "1.1.0").await;
         self.probes[index].say(200);
         wait_until(PATIENCE, "it is back in rotation", || async {
@@ -126,7 +131,7 @@ impl<'a> Roll<'a> {
     }
 }
 
-/// Waits until the observer's last word on a database is that it is healthy in this version.
+/// Waits until the observer's latest probe shows the database as healthy with this version.
 async fn wait_seen(observer: &Observer, name: &str, version: &str) {
     let healthy = Health::Healthy {
         version: version.to_owned(),
@@ -162,7 +167,8 @@ fn expected(world: &World) -> Expected {
     }
 }
 
-/// The load's rate and the observer's naps are the machine's, which other tests use too.
+/// Returns the failed checks, except the load rate and the observer's scan gaps. Those depend on
+/// how busy the machine is with other tests.
 fn bad(act: &Act) -> Vec<verdict::Verdict> {
     let of_machine = ["load", "observer"];
     let verdicts = verdict::judge(act).into_iter();
@@ -203,6 +209,6 @@ async fn a_roll_that_does_not_drain_fails_requests_and_the_report_says_so() {
     );
     assert!(
         act.read_back.lost.is_empty(),
-        "a stop that saves loses nothing"
+        "a graceful stop loses no writes"
     );
 }

@@ -1,4 +1,5 @@
-//! Three databases, the readiness endpoints of three daemons that are not there, and the demo's parts.
+//! The fixture for these tests: three reference nodes, fake readiness endpoints in place of their
+//! daemons, and constructors for the testbed's components.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,7 +19,7 @@ use crate::support::node::{Node, PATIENCE, Place};
 use crate::support::release::{Recipe, Release};
 use crate::support::wait::wait_until;
 
-/// The readiness endpoint of a daemon, and its death.
+/// A stand-in for a daemon's `/ready` endpoint. Dropping it simulates the daemon's death.
 pub struct Probe {
     pub address: String,
     pub status: Arc<AtomicU16>,
@@ -53,6 +54,7 @@ impl Drop for Probe {
     }
 }
 
+/// Two releases and three reference nodes that have not been started.
 pub struct World {
     pub old: Release,
     pub new: Release,
@@ -155,7 +157,7 @@ pub fn load_plan(balancer: &Balancer) -> load::Plan {
     }
 }
 
-/// The load until it has sent `count` requests.
+/// Runs the load until at least `count` requests have finished.
 pub async fn load_for(balancer: &Balancer, clock: Clock, count: usize) -> Log {
     let load = Load::start(&load_plan(balancer), clock);
     wait_until(PATIENCE, "the load sent enough", || async {
