@@ -1,4 +1,4 @@
-//! `config check`, `config example` and `config show`.
+//! Implements `config check`, `config example` and `config show`.
 
 use std::path::Path;
 
@@ -11,7 +11,8 @@ use aegis_updates_server::config::compat::inferred_database_address;
 use aegis_updates_server::config::example::EXAMPLE;
 use aegis_updates_server::config::load::load;
 
-/// `beyond`: what is wrong with the files and users that a sound configuration names.
+/// Runs a `config` subcommand. `check_host` reports problems with the files and users that a valid
+/// configuration refers to.
 pub fn run(verb: &ConfigVerb, beyond: fn(&Config) -> Vec<String>) -> Exit {
     match verb {
         ConfigVerb::Example => {
@@ -58,7 +59,8 @@ fn judged(path: &Path, show: bool, beyond: fn(&Config) -> Vec<String>) -> Exit {
     Exit::Reached
 }
 
-/// Not wrong on one machine, and the most common mistake on several.
+/// Prints notes about loopback addresses. They are valid on a single machine, but are the most
+/// common mistake in a cluster of several.
 pub fn note_loopback(config: &Config) {
     if let Some(address) = inferred_database_address(config)
         && address == config.database.told_address()

@@ -1,4 +1,4 @@
-//! What is refused of scopes, holds and drains.
+//! Rejection cases for scopes, holds and drains. `main.rs` runs them over HTTP.
 
 use aegis_updates_core::state_machine::commands::{Command, HoldRolls};
 use aegis_updates_testbed::in_process::rig::{ME, Rig};

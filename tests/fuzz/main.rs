@@ -1,6 +1,11 @@
-//! Whatever bytes arrive from a disk, another member, a client or an operator: nothing panics, nothing grows or lasts
-//! without bound, what is read is read again from what it writes, and what is refused changed nothing. One function a
-//! target; the inputs are mutations of valid values. `SEEDS`, `FROM` and `HOURS` choose how many.
+//! Fuzz tests for input from disks, other members, clients and operators.
+//!
+//! For any input, the code must not panic or use unbounded time or memory. A value that decodes
+//! must survive a round trip, and a rejected input must change nothing.
+//!
+//! Each test in `targets` feeds mutations of valid values to one decoder or parser. `schema` runs
+//! schemathesis against a live member. The environment variables `SEEDS` (number of inputs), `FROM`
+//! (first input) and `HOURS` (minimum duration) control a run.
 
 mod corpus;
 mod mutate;
@@ -9,6 +14,7 @@ mod schema;
 mod shape;
 mod targets;
 
+/// Reads a number from an environment variable, with a default.
 fn number(variable: &str, otherwise: u64) -> u64 {
     std::env::var(variable)
         .ok()

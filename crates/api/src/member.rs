@@ -35,31 +35,34 @@ pub enum Consistency {
     Local,
 }
 
-/// A state that can be looked at for as long as one likes.
+/// The result of a read: an immutable copy of the state, which the caller can hold indefinitely.
 #[derive(Debug, Clone)]
 pub struct Reading {
     pub state: Arc<State>,
-    /// Time since this member last heard of a leader; `None` after a linearizable read.
+    /// Time since this member last knew that the cluster could commit. `None` for a linearizable
+    /// read.
     pub stale_ms: Option<u64>,
 }
 
-/// What executing a specification would meet now.
+/// The predicted effect of executing a plan specification now.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Preview {
-    /// Nodes in the order in which they would be taken, each list a wave.
+    /// The nodes in update order, grouped into waves.
     pub waves: Vec<Vec<PreviewNode>>,
-    /// The node to which leadership would go before the leader's own is taken.
+    /// The node that would take over leadership before the leader's own node is updated.
     pub handoff_to: Option<NodeName>,
-    /// Healthy databases that must stay while one is down.
+    /// The number of databases that must stay healthy while a node is down.
     pub min_available: usize,
-    /// About how long all of it takes.
+    /// The estimated duration of the whole plan.
     pub takes_ms: u64,
-    /// What a person should know of single nodes before.
+    /// Warnings for the operator to read before starting the plan.
     pub cautions: Vec<String>,
+    /// The safety checks that would block the first node.
     pub blocked: Vec<BlockedGate>,
-    /// What creation or execution would answer now.
+    /// The rejection that creating or executing the plan would return now.
     pub refused: Option<Refusal>,
-    /// What it rests on; an older leader does not say.
+    /// A digest of the state that the preview is based on. `None` if the leader runs an older
+    /// release.
     pub basis: Option<Digest>,
 }
 
@@ -85,22 +88,24 @@ pub struct PreviewNode {
     pub artifact_error: Option<String>,
 }
 
-/// A host as its leader heard it.
+/// A host's reachability and health, as seen by the leader or reported by the host itself.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostView {
     pub reachable: bool,
-    /// Age of the newest sample; `None` when this leader has none.
+    /// The age of the latest health sample, or `None` if there is none.
     pub age_ms: Option<u64>,
     pub sample: Option<Sample>,
-    /// How long every answer of its database has been unhealthy.
+    /// How long the database has been continuously unhealthy.
     #[serde(default)]
     pub unhealthy_for_ms: Option<u64>,
-    /// How long this leader has heard nothing of it.
+    /// Time since the leader last received a sample from the host.
     #[serde(default)]
     pub silent_for_ms: Option<u64>,
-    /// The leader's own look at the database of a silent host.
+    /// Whether the database passed the leader's own probe, which runs while the host is
+    /// unreachable.
     pub probed: Option<bool>,
-    /// The cluster versions that its daemon supports; `None`: it was not heard, or does not say.
+    /// The cluster versions that the daemon supports. `None` if it is unreachable or does not
+    /// report them.
     #[serde(default)]
     pub supports: Option<version::Supported>,
 }
@@ -124,7 +129,7 @@ impl From<Host> for HostView {
     }
 }
 
-/// What consensus says now, as this member sees it.
+/// One member's view of the Raft group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Consensus {
     pub leader: Option<MemberId>,
@@ -133,26 +138,28 @@ pub struct Consensus {
     pub role: String,
     pub voters: Vec<MemberId>,
     pub learners: Vec<MemberId>,
-    /// Only a leader knows it.
+    /// Time since a majority last acknowledged the leader. Known only on the leader.
     pub quorum_ack_age_ms: Option<u64>,
     pub applied: u64,
+    /// Whether a membership change is in progress.
     pub changing: bool,
-    /// Why a member that this one has lost gave no answer.
+    /// The error from contacting a member that has become unreachable.
     pub lost: Option<String>,
-    /// This member's store is an older copy of itself.
+    /// Whether this member's store was restored from an older copy, which excludes it from Raft.
     pub outdated: bool,
 }
 
-/// Who this member is.
+/// Identifies this member and its cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
     pub cluster: String,
+    /// The node's name.
     pub node: NodeName,
     pub member: MemberId,
-    /// SHA-256 of the certificate of the cluster's CA; join tokens carry it.
+    /// The SHA-256 digest of the cluster's CA certificate. Join tokens include it.
     pub ca_fingerprint: Digest,
-    /// Where a joiner reaches this member: `host:port`.
+    /// The `host:port` at which a joining host reaches this member.
     pub peer: String,
-    /// True while a listener beyond loopback speaks plaintext.
+    /// Whether the API listens on a non-loopback address without TLS.
     pub insecure_plaintext: bool,
 }

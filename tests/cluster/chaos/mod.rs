@@ -1,6 +1,12 @@
-//! Chaos in one process: real members with RocksDB, their reconcilers and their hosts' drivers, on model
-//! databases and a network that misbehaves. Rounds come from seeds; a seed's chances are the same each time,
-//! its timing is not. `ROUNDS` and `FROM` choose them.
+//! The cluster chaos suite: real members with RocksDB, reconcilers and host drivers, running in one
+//! process with model databases and a faulty network.
+//!
+//! A round (`round`) forms a cluster, runs clients (`clients`) while it injects faults (`faults`),
+//! waits for the cluster to settle, and checks the invariants. A seed determines a round's random
+//! choices but not its timing, so a failure may not reproduce. The replay suite runs the same
+//! modules deterministically, with its own `member` and `platform`.
+//!
+//! `ROUNDS` sets the number of rounds, `FROM` the first seed, and `AT_ONCE` the concurrency.
 
 pub mod acts;
 pub mod backup;

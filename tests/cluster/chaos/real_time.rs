@@ -13,13 +13,15 @@ use tracing_subscriber::EnvFilter;
 use super::met::Met;
 use super::setting::Setting;
 
-/// One CI run: no violation in six rounds says little by itself; the long run is on demand.
+/// The number of rounds in CI. Six rounds are only a smoke test, and long runs are started on
+/// demand.
 const ROUNDS_DEFAULT: u64 = 6;
-/// From here on every kind of fault must have come.
+/// A run with at least this many rounds must cover every kind of fault.
 const ROUNDS_THAT_COVER: u64 = 200;
-/// More than a round takes to form, to be troubled, and to come to rest: its members are all gone.
+/// Longer than a round needs to form, run and settle. A round that exceeds it has lost all its
+/// members.
 const ROUND_MAX: Duration = Duration::from_secs(600);
-/// A round mostly waits.
+/// Rounds spend most of their time waiting, so several run concurrently.
 const AT_ONCE_DEFAULT: u64 = 6;
 
 fn number(variable: &str, otherwise: u64) -> u64 {
@@ -32,7 +34,7 @@ fn number(variable: &str, otherwise: u64) -> u64 {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rounds() {
     let (from, count) = (number("FROM", 1), number("ROUNDS", ROUNDS_DEFAULT));
-    // RUST_LOG shows what the members say.
+    // Set `RUST_LOG` to see the members' logs.
     let log = tracing_subscriber::fmt().with_env_filter(EnvFilter::from_default_env());
     let _ = log.with_ansi(false).try_init();
     let began = Instant::now();

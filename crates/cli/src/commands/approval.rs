@@ -1,4 +1,5 @@
-//! Somebody else's yes to a plan: given here, and waited for.
+//! Plan approvals: signing another operator's plan with `plan approve`, and waiting for the
+//! approvals that a new plan needs.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -19,10 +20,10 @@ use crate::output::confirm;
 use crate::output::term::note;
 use crate::{Done, Session};
 
-/// Between two looks.
+/// Interval between polls for new approvals.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Shows what is approved, asks, and signs it on this machine.
+/// Shows the plan, asks for confirmation, signs the approval locally and submits it.
 pub async fn approve(session: &Session, id: &str, key: &Path) -> Done {
     let path = format!("/plans/{id}");
     let ShownPlan { plan, .. } = session.client.get(&path).await?;
@@ -110,7 +111,8 @@ fn release(plan: &Plan) -> Option<Release> {
     ))
 }
 
-/// Waits until it may begin. `false`: whoever waited goes, and the plan stays.
+/// Waits until the plan has its approvals. Returns `false`, leaving the plan pending, on
+/// `--detach`, `--timeout` or Ctrl-C.
 pub async fn awaited(
     session: &Session,
     id: &str,
@@ -149,7 +151,7 @@ async fn approved(session: &Session, id: &str) -> Result<(), Failure> {
         for name in plan.approved_by.iter().filter(|name| !told.contains(name)) {
             note!("approved by {name}");
         }
-        // Whoever approved it may have begun it.
+        // An approver may already have started the plan, so also stop once it is no longer pending.
         let has_all = plan.approved_by.len() >= plan.approvals_needed;
         let has_all = has_all && plan.approvals_missing.is_empty();
         if plan.status != PlanStatus::Pending || has_all {

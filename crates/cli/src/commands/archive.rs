@@ -1,4 +1,9 @@
-//! The cluster's backup: its records, as a snapshot proves them, and its journal. A new cluster takes the records over.
+//! `cluster backup` and `cluster restore`.
+//!
+//! A cluster-state backup is one line with the operator-managed state, such as tokens, scopes and
+//! settings, followed by an export of the journal. A state snapshot in that journal, signed by a
+//! majority of the members, proves that the state is intact. A restore loads the state, without
+//! plans, into a new cluster.
 
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, IsTerminal as _};
@@ -19,7 +24,8 @@ use crate::exit::Failure;
 use crate::output::term::note;
 use crate::output::{confirm, term};
 
-/// The member that is asked may have been away when the snapshot was taken.
+/// Number of state snapshots to try. The connected member may have been unreachable when one was
+/// taken.
 const TRIES: usize = 5;
 
 #[derive(Debug, Subcommand)]
@@ -71,7 +77,8 @@ async fn backup(session: &Session) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The records as a majority of the members hold them.
+/// Takes a state snapshot and returns the state that it covers, on which a majority of the members
+/// agree.
 async fn proven(session: &Session) -> Result<Records, Failure> {
     for _ in 0..TRIES {
         let taken = snapshot::take(session, ProposeSnapshot::default()).await?;
@@ -114,7 +121,8 @@ async fn restore(session: &Session, file: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
-/// What is in it, if a snapshot in its journal proves that a majority held just that.
+/// Reads the state from a backup. Fails unless the journal is intact and contains a state snapshot
+/// with the state's digest.
 fn read(file: &Path) -> Result<Records, Failure> {
     let bad = |what: String| Failure::usage(format!("{}: {what}", file.display()));
     let opened = File::open(file).map_err(|error| bad(error.to_string()))?;

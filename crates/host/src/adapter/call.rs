@@ -1,4 +1,5 @@
-//! One bounded HTTP call to a database: bounded in time and in what is read of the answer. No redirects.
+//! Sends HTTP requests to a database, with a timeout and a limit on the response size. Redirects
+//! are not followed.
 
 use std::time::Duration;
 
@@ -13,6 +14,7 @@ use super::Error;
 /// A list of a thousand peers is a few hundred kilobytes.
 const BODY_MAX: usize = 4 << 20;
 
+/// A response whose body has been read into memory.
 pub struct Answer {
     pub url: String,
     pub status: StatusCode,
@@ -27,6 +29,7 @@ impl Answer {
         })
     }
 
+    /// Returns an error unless the status is 2xx.
     pub fn success(self) -> Result<Self, Error> {
         if self.status.is_success() {
             Ok(self)
@@ -43,7 +46,8 @@ pub fn client(timeout: Duration, trust: Trust) -> Result<Client, Error> {
     outgoing::builder(trust)
         .redirect(Policy::none())
         .timeout(timeout)
-        // The database is about to be stopped: a kept connection would count as one of its clients.
+        // Do not pool connections. An idle one would count as a client while the database is being
+        // drained.
         .pool_max_idle_per_host(0)
         .build()
         .map_err(Error::Client)
@@ -52,7 +56,7 @@ pub fn client(timeout: Duration, trust: Trust) -> Result<Client, Error> {
 pub async fn send(request: RequestBuilder, url: &str) -> Result<Answer, Error> {
     let failed = |source: reqwest::Error| Error::NoAnswer {
         url: url.to_owned(),
-        // The text names the URL already.
+        // The error message already includes the URL.
         source: source.without_url(),
     };
     let mut response = request.send().await.map_err(failed)?;

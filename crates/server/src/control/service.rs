@@ -1,4 +1,9 @@
-//! What the faces need of the replicated core, wherever a request arrives. No HTTP, no Raft types.
+//! The `Service` trait, through which the HTTP API and the probe listener use the cluster, and the
+//! types in its signatures.
+//!
+//! Any member (a daemon in its Raft role) can serve any call. `MemberService` is the
+//! implementation. The trait keeps HTTP out of the control plane, and Raft out of the HTTP
+//! handlers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,72 +34,77 @@ use serde::{Deserialize, Serialize};
 
 use super::watcher::Watcher;
 
-/// The replicated core as this member reaches it. Every call ends within the member's own timeouts.
+/// Access to the cluster through the local member. Every call is bounded by the member's timeouts.
 pub trait Service: Send + Sync + 'static {
-    /// Proposes a client's command; a follower carries it to the leader. What only the leader can
-    /// know (`ReleaseSlot::heard`) it fills in itself, whatever the caller wrote.
+    /// Proposes a client's command. A follower forwards it to the leader, which overwrites the
+    /// fields that only it can know, such as whether the host in a `ReleaseSlot` is reachable.
     fn submit(&self, call: Call) -> BoxFuture<'_, Result<Reply, WriteError>>;
 
+    /// Reads the cluster state at the given consistency level.
     fn read(&self, consistency: Consistency) -> BoxFuture<'_, Result<Reading, Unavailable>>;
 
-    /// All that is waited for and all that needs a person, asked of the leader; the most pressing first.
+    /// Asks the leader what the cluster is waiting for and what needs an operator, most urgent
+    /// first.
     fn explain(&self) -> BoxFuture<'_, Result<Vec<Wait>, Unavailable>>;
 
-    /// What executing this would meet now. Changes nothing.
+    /// Predicts what executing `spec` would do now. Changes nothing.
     fn preview(&self, spec: Spec) -> BoxFuture<'_, Result<Preview, Unavailable>>;
 
-    /// The digest of the file at this URL by the `SHA256SUMS` beside it, else why there is none.
+    /// Looks up the digest of the file at `url` in the `SHA256SUMS` file beside it.
     fn published_digest(&self, url: String) -> BoxFuture<'_, Result<Digest, String>>;
 
-    /// The digest of the program in an archive, which is fetched for it; else why there is none. `None`: it takes
-    /// longer, and who asks again hears more.
+    /// Downloads an archive and returns the digest of the database binary in it. Returns `None` if
+    /// the download is still running, in which case the caller should retry.
     fn program_in(
         &self,
         url: String,
         archive: Digest,
     ) -> BoxFuture<'_, Result<Option<Digest>, String>>;
 
-    /// Keeps what a person sends, for the other members to take the program from here; else why not.
+    /// Stores an uploaded release on this host, where other members can fetch it. Returns the
+    /// digest of its binary.
     fn keep_artifact(
         &self,
         sha256: Digest,
         upload: Upload,
     ) -> BoxFuture<'_, Result<Digest, String>>;
 
-    /// What this member has of a program, from `offset` on.
+    /// Returns a chunk of a release that this host stores, starting at `offset`.
     fn artifact(&self, _sha256: Digest, _offset: u64) -> BoxFuture<'_, Option<Piece>> {
         Box::pin(std::future::ready(None))
     }
 
-    /// What a release repository has, checked by this member's host from its own root on, else why it is not trusted.
+    /// Reads a release repository's metadata and verifies it, starting from this host's own root of
+    /// trust.
     fn read_repository(
         &self,
         repository: Repository,
         from: Source,
     ) -> BoxFuture<'_, Result<Read, trust::Error>>;
 
-    /// What the leader heard of every host. Without a leader each host is asked for its own word.
+    /// Returns the leader's view of every host. If there is no leader, asks each host directly.
     fn hosts(&self) -> BoxFuture<'_, BTreeMap<NodeName, HostView>>;
 
-    /// The last lines of the log of that member's database, else why there are none.
+    /// Returns the last lines of the database log on a member's host.
     fn database_log(
         &self,
         of: MemberId,
         lines: usize,
     ) -> BoxFuture<'_, Result<Vec<String>, String>>;
 
-    /// What this member's own host says of itself.
+    /// Returns the local host's latest health sample.
     fn own_host(&self) -> HostView;
 
-    /// How long a client waits at most while no quorum answers.
+    /// Returns the longest time that a client waits for a response while there is no quorum.
     fn answer_within(&self) -> Duration;
 
-    /// This member's own view; no message is sent.
+    /// Returns this member's Raft status without contacting other members.
     fn consensus(&self) -> Consensus;
 
     fn identity(&self) -> Identity;
 
-    /// Records that come after this place in that order, from this member's own store.
+    /// Reads up to `limit` journal records that follow `after` in the given order, from the local
+    /// store.
     fn journal(
         &self,
         order: Order,
@@ -102,10 +112,10 @@ pub trait Service: Send + Sync + 'static {
         limit: usize,
     ) -> BoxFuture<'_, Result<Vec<Arc<Record>>, Unavailable>>;
 
-    /// Wakes as entries are applied by this member.
+    /// Returns a watcher that wakes when this member applies log entries.
     fn applied(&self) -> Watcher;
 
-    /// Hands leadership to this node's member and waits until it leads.
+    /// Transfers leadership to the node `to`, and waits until it is the leader.
     fn transfer_leader(
         &self,
         actor: Principal,
@@ -113,7 +123,7 @@ pub trait Service: Send + Sync + 'static {
         to: NodeName,
     ) -> BoxFuture<'_, Result<Reply, WriteError>>;
 
-    /// One membership change, from its opening to its end.
+    /// Promotes, demotes or removes a member, and waits for the change to complete.
     fn change_member(
         &self,
         actor: Principal,
@@ -122,12 +132,14 @@ pub trait Service: Send + Sync + 'static {
         act: MembershipAct,
     ) -> BoxFuture<'_, Result<Reply, WriteError>>;
 
-    /// The newest snapshot for which this member saw the fence go up, and the state of then.
+    /// Returns the latest state snapshot whose write fence this member applied, with the state as
+    /// of that entry.
     fn fenced(&self) -> Option<Fenced> {
         None
     }
 
-    /// Begins to replace the cluster's CA by a new one, or by this certificate and key. The rest follows by itself.
+    /// Starts a CA rotation, which then continues automatically. `given` is the new CA's
+    /// certificate and key in PEM. If it is `None`, the leader generates a CA.
     fn replace_ca(
         &self,
         actor: Principal,
@@ -135,15 +147,18 @@ pub trait Service: Send + Sync + 'static {
         given: Option<(String, String)>,
     ) -> BoxFuture<'_, Result<Reply, WriteError>>;
 
-    /// A person says where another member is reached now, for this member alone; the rest follows once they talk.
+    /// Sets the address at which this member contacts another, for `cluster moved`. The change is
+    /// local. The cluster state is updated once the members can communicate again.
     fn member_is_at(&self, node: &NodeName, peer: &str) -> Result<(), Refusal>;
 
     fn readiness(&self) -> Readiness;
 
-    /// This host's own wall clock.
+    /// Returns this host's wall clock in Unix milliseconds.
     fn wall_ms(&self) -> u64;
 }
 
+/// A command to propose, with the caller and reason for the journal and an optional idempotency
+/// key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Call {
     pub actor: Principal,
@@ -152,25 +167,27 @@ pub struct Call {
     pub command: Command,
 }
 
-/// A snapshot, and the state of which it was taken.
+/// A state snapshot's ID, and the cluster state as of the entry that raised its write fence.
 pub type Fenced = (SnapshotId, Arc<State>);
 
-/// A journal record's place: log index, and number within the entry.
+/// The position of a journal record: its log index, and its ordinal within that entry.
 pub type Place = (u64, u32);
 
 /// Where the metadata of a release repository is read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Source {
+    /// Downloaded from the repository.
     Origin,
-    /// As it was kept there.
+    /// The copy in the cluster state.
     Log,
-    /// Likewise, also where the metadata has ended: only whose it is.
+    /// The copy in the cluster state, even if it has expired. This verifies only who signed it.
     Roots,
 }
 
-/// Why a write gave no reply: refused, not written, or nobody knows.
+/// Why a write failed: it was rejected, it was not appended, or its outcome is unknown.
 pub type WriteError = member::WriteError<Refusal>;
 
+/// A membership change that an operator can request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum MembershipAct {
@@ -179,13 +196,13 @@ pub enum MembershipAct {
     Remove,
 }
 
-/// The probe listener's whole knowledge.
+/// The inputs to the liveness and readiness probes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Readiness {
-    /// The database of this host may be sent requests.
+    /// Whether this host's database may receive traffic.
     pub database_ready: bool,
-    /// This daemon serves: its store is open and its member has not stopped.
+    /// Whether the store is open and the Raft member is running.
     pub alive: bool,
-    /// This member follows or leads, and has applied what it knows to be committed.
+    /// Whether the Raft member is running and knows a leader.
     pub member_ready: bool,
 }

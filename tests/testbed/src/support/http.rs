@@ -1,5 +1,5 @@
-//! One HTTP request on a connection of its own: no pool, no redirect, no retry, nothing that could
-//! hide what a server does.
+//! Sends HTTP requests from tests, each on a new connection. There is no pooling, redirect handling
+//! or retrying that could hide a server's behavior.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::wire::Link;
 
-/// Longer than any answer that a test waits for on purpose.
+/// Longer than any response that a test waits for deliberately.
 const LIMIT: Duration = Duration::from_secs(15);
 
 #[derive(Debug)]
@@ -19,7 +19,7 @@ pub struct Answer {
 }
 
 impl Answer {
-    /// `Null` when the body is not JSON.
+    /// Parses the body as JSON, or returns `Null` if it is not JSON.
     pub fn json(&self) -> Value {
         serde_json::from_slice(&self.body).unwrap_or_default()
     }
@@ -49,7 +49,7 @@ pub async fn request_with(
     answer.map_err(|error| format!("{method} {address}{path}: {error}"))
 }
 
-/// For a server that may take longer.
+/// Like `request`, but with a custom timeout for slow servers.
 pub async fn request_within(
     limit: Duration,
     method: &str,

@@ -1,5 +1,8 @@
-//! What the integration tests share: waiting, ports, releases, reference nodes, a hostile origin.
-//! Nothing here knows the product; a test of a product part brings its own helpers.
+//! Helpers that the integration tests share: polling, ports, HTTP requests, reference nodes (the
+//! stand-in database) and their releases, a faulty download server, a browser and `strace`.
+//!
+//! Nothing here depends on the product's code. Helpers for a particular component belong with its
+//! tests.
 
 pub mod browser;
 pub mod http;

@@ -1,4 +1,5 @@
-//! The first nodes run a release, and a person says whether the others follow.
+//! Tests canary updates, in which the first nodes run a release and an operator decides whether the
+//! others follow.
 
 use crate::base::failure::Class;
 use crate::plans::gates::Gate;
@@ -7,6 +8,7 @@ use crate::plans::strategy::{OnNodeFailure, Strategy};
 use crate::state_machine::commands::{Command, FailNode, Purpose, ResumePlan};
 use crate::state_machine::test_log::{Log, PLAN, healthy, new};
 
+/// Returns a plan that is paused after updating its canary, `n2`.
 fn waits() -> Log {
     let mut log = Log::rolling(
         3,

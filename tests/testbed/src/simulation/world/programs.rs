@@ -1,4 +1,5 @@
-//! What a host's own file has run: the plan's hooks around the stop, and the checks after the soak.
+//! Models the commands configured on a host: the plan's hooks, which run before and after the
+//! restart, and the checks that run after the soak.
 
 use aegis_updates_core::base::ids::{MemberId, NodeName};
 use aegis_updates_core::fleet::intent::Goal;
@@ -9,7 +10,7 @@ use crate::simulation::invariants::programs;
 use crate::simulation::invariants::programs::{OBJECTION, Verdict};
 
 impl World {
-    /// After the database was drained.
+    /// Runs the hooks that follow the drain. They occasionally fail during the fault phase.
     pub fn hooks_before(&mut self, id: MemberId, hooks: &[NodeName]) -> Result<Gave, Failure> {
         self.runs_hooks(id, hooks);
         let fails = !hooks.is_empty() && self.faulty() && self.chance.percent(4);
@@ -23,7 +24,8 @@ impl World {
         Err(Failure::new(FailureKind::Lasting, "its hook failed"))
     }
 
-    /// At times nobody can tell, or a number is too high: for a moment, or on one host for long.
+    /// Runs the post-soak checks. They may fail or give no result, either once or for a long period
+    /// on one host.
     pub fn check(&mut self, id: MemberId, hooks: &[NodeName]) -> Result<Gave, Failure> {
         self.runs_hooks(id, hooks);
         let objects = self.faulty() && self.random.percent(20);
@@ -48,6 +50,7 @@ impl World {
         Err(Failure::new(kind, OBJECTION))
     }
 
+    /// Checks that the host runs the hooks that the plan and its direction require.
     fn runs_hooks(&mut self, id: MemberId, hooks: &[NodeName]) {
         let Some(work) = &self.member(id).agent.disk.work else {
             return;
