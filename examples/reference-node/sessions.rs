@@ -57,9 +57,10 @@ impl Sessions {
     }
 
     fn not_open(&self, id: &str) -> Response {
-        match self.begun_earlier.contains(id) {
-            true => refuse(StatusCode::GONE, "session_aborted"),
-            false => refuse(StatusCode::NOT_FOUND, "unknown_session"),
+        if self.begun_earlier.contains(id) {
+            refuse(StatusCode::GONE, "session_aborted")
+        } else {
+            refuse(StatusCode::NOT_FOUND, "unknown_session")
         }
     }
 }

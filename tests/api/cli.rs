@@ -193,9 +193,10 @@ async fn a_reader_that_goes_away_early_is_no_error() {
                 let (reader, writer) = std::io::pipe().unwrap();
                 drop(reader);
                 command.stdout(writer.try_clone().unwrap());
-                match close_errors {
-                    true => command.stderr(writer),
-                    false => command.stderr(Stdio::piped()),
+                if close_errors {
+                    command.stderr(writer)
+                } else {
+                    command.stderr(Stdio::piped())
                 };
                 let mut child = command.spawn().unwrap();
                 drop(command);

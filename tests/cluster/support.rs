@@ -50,9 +50,10 @@ pub struct Cuts(Mutex<BTreeSet<u64>>);
 impl Faults for Cuts {
     fn before(&self, from: u64, to: u64, _: Kind) -> Verdict {
         let cut = self.0.lock().unwrap();
-        match cut.contains(&from) || cut.contains(&to) {
-            true => Verdict::Refuse,
-            false => Verdict::Pass,
+        if cut.contains(&from) || cut.contains(&to) {
+            Verdict::Refuse
+        } else {
+            Verdict::Pass
         }
     }
 }

@@ -197,12 +197,13 @@ async fn finish(root: &Path, act: Act) -> Result<(), String> {
     let mut child = begin(root, act).await;
     go(&mut child).await;
     let output = child.wait_with_output().await.unwrap();
-    match output.status.success() {
-        true => Ok(()),
-        false => Err(format!(
+    if output.status.success() {
+        Ok(())
+    } else {
+        Err(format!(
             "a fresh process could not go on: {}",
             String::from_utf8_lossy(&output.stderr)
-        )),
+        ))
     }
 }
 

@@ -40,9 +40,12 @@ struct Checker {
 impl Checker {
     fn new() -> Self {
         fn accept_any_value(command: Command) -> Command {
-            let command = command.mut_args(|arg| match arg.get_action().takes_values() {
-                true => arg.value_parser(clap::value_parser!(String)),
-                false => arg,
+            let command = command.mut_args(|arg| {
+                if arg.get_action().takes_values() {
+                    arg.value_parser(clap::value_parser!(String))
+                } else {
+                    arg
+                }
             });
             command.mut_subcommands(accept_any_value)
         }
@@ -236,9 +239,10 @@ fn every_printed_command_parses() {
             count += 1;
             let is_duplicate =
                 |(old, _): &(&str, &str)| format!("{command} ").starts_with(&format!("{old} "));
-            let problem = match DUPLICATES.iter().any(is_duplicate) && !may_name_duplicates {
-                true => Err("a hidden duplicate".to_owned()),
-                false => checker.check(&command, complete),
+            let problem = if DUPLICATES.iter().any(is_duplicate) && !may_name_duplicates {
+                Err("a hidden duplicate".to_owned())
+            } else {
+                checker.check(&command, complete)
             };
             problems.extend(
                 problem

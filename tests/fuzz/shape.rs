@@ -110,9 +110,10 @@ fn edge(random: &mut Random, number: u64) -> Value {
         (1 << 32) - 1,
         random.next(),
     ];
-    match random.percent(5) {
-        true => json!(-1),
-        false => json!(random.pick(&edges).copied().unwrap_or(0)),
+    if random.percent(5) {
+        json!(-1)
+    } else {
+        json!(random.pick(&edges).copied().unwrap_or(0))
     }
 }
 

@@ -68,11 +68,10 @@ impl Host {
         ]
         .map(Port::address);
         let (ip, port) = (self.database.ip, self.database.number);
-        let notify = match config::probe("notify.command = []").is_empty() {
-            true => String::new(),
-            false => {
-                format!(r#"notify.command = ["/bin/sh", "-c", "cat >> {root}/notifications"]"#)
-            }
+        let notify = if config::probe("notify.command = []").is_empty() {
+            String::new()
+        } else {
+            format!(r#"notify.command = ["/bin/sh", "-c", "cat >> {root}/notifications"]"#)
         };
         format!(
             r#"{notify}

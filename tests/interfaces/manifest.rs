@@ -73,9 +73,10 @@ impl fmt::Display for Manifest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (key, properties) in &self.0 {
             let properties: Vec<_> = properties.iter().map(String::as_str).collect();
-            match properties.is_empty() {
-                true => writeln!(f, "{key}")?,
-                false => writeln!(f, "{key}{SEPARATOR}{}", properties.join(" "))?,
+            if properties.is_empty() {
+                writeln!(f, "{key}")?
+            } else {
+                writeln!(f, "{key}{SEPARATOR}{}", properties.join(" "))?
             }
         }
         Ok(())

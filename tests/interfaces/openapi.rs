@@ -70,12 +70,11 @@ impl Walker<'_> {
             self.add_schema(&key, &content["schema"], Direction::Request);
         }
         for (status, response) in entries(&operation["responses"]) {
-            let key = match status.starts_with('2') {
-                true => {
-                    self.manifest.add(route, status);
-                    format!("{route} response")
-                }
-                false => "error response".to_owned(),
+            let key = if status.starts_with('2') {
+                self.manifest.add(route, status);
+                format!("{route} response")
+            } else {
+                "error response".to_owned()
             };
             for (header, _) in entries(&response["headers"]) {
                 self.manifest.add(&key, header);

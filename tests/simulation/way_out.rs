@@ -104,9 +104,12 @@ fn chosen(world: &World, wait: &Wait) -> Option<String> {
         member.is_some_and(|member| member.off_until_ms == Some(u64::MAX))
     };
     let lost = ["is permanently lost"];
-    let holds = |help: &&Help| match lost.iter().any(|text| help.when.ends_with(text)) {
-        true => help.command.split(' ').next_back().is_some_and(is_lost),
-        false => !help.when.starts_with("on "),
+    let holds = |help: &&Help| {
+        if lost.iter().any(|text| help.when.ends_with(text)) {
+            help.command.split(' ').next_back().is_some_and(is_lost)
+        } else {
+            !help.when.starts_with("on ")
+        }
     };
     let mut help = wait.help.iter();
     help.find(holds).map(|help| help.command.clone())

@@ -10,13 +10,14 @@ use crate::step::{Failure, run, say, shown};
 pub fn verb(arguments: &[String]) -> Result<(), Failure> {
     let ready = setup::ready()?;
     // Reuse the `dev` build if there is one. Building the tests produces everything needed here.
-    let (profile, directory) = match ready
+    let (profile, directory) = if ready
         .target_directory()
         .join("debug/aegis-updates")
         .exists()
     {
-        true => ("dev", "debug"),
-        false => ("demo", "demo"),
+        ("dev", "debug")
+    } else {
+        ("demo", "demo")
     };
     run(ready
         .cargo()

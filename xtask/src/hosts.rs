@@ -27,9 +27,10 @@ pub fn verb(arguments: &[String]) -> Result<(), Failure> {
     };
     let ready = setup::ready()?;
     let package = dist::package(&ready, "release")?;
-    let releases = match real {
-        true => vec![(OLD, server(&ready, OLD)?), (NEW, server(&ready, NEW)?)],
-        false => minted(&ready)?,
+    let releases = if real {
+        vec![(OLD, server(&ready, OLD)?), (NEW, server(&ready, NEW)?)]
+    } else {
+        minted(&ready)?
     };
     let mut play = Command::new("bash");
     ready.tell(&mut play);

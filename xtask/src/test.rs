@@ -18,9 +18,10 @@ pub fn verb(arguments: &[String]) -> Result<(), Failure> {
         )));
     }
     let is_ci = std::env::var_os("NEXTEST_PROFILE").is_some_and(|profile| profile == "ci");
-    let ready = match is_ci {
-        true => setup::ready_after(formatted)?.linting_builds(),
-        false => setup::ready_after(lints)?,
+    let ready = if is_ci {
+        setup::ready_after(formatted)?.linting_builds()
+    } else {
+        setup::ready_after(lints)?
     };
     let servers = aegis::servers(&ready)?;
     if !has_nextest() {
@@ -31,10 +32,7 @@ pub fn verb(arguments: &[String]) -> Result<(), Failure> {
             .args(["test", "--workspace", "--all-targets"])
             .args(FEATURES));
     }
-    let replay = match is_ci {
-        true => Ok(()),
-        false => replay(&ready),
-    };
+    let replay = if is_ci { Ok(()) } else { replay(&ready) };
     let report = counts::Report::expected(ready.workspace());
     report.forget();
     let outcome = run(ready

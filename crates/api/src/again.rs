@@ -67,16 +67,17 @@ pub fn given(flags: &impl Serialize) -> Value {
 /// release. From a hard fork only the deadlines are inherited, because its other settings do not
 /// suit an ordinary update.
 pub fn inherited(before: &Strategy, typed: Value) -> Value {
-    let kept = match before.hard_fork {
-        true => Strategy {
+    let kept = if before.hard_fork {
+        Strategy {
             deadlines: before.deadlines.clone(),
             ..Strategy::default()
-        },
-        false => Strategy {
+        }
+    } else {
+        Strategy {
             allow_downgrade: false,
             allow_drift: false,
             ..before.clone()
-        },
+        }
     };
     let mut whole = given(&kept);
     lay_over(&mut whole, typed);

@@ -219,9 +219,10 @@ impl Member {
             peer: node.peer.clone(),
             api: node.api.clone(),
             zone: node.zone.clone(),
-            role: match votes {
-                true => MemberRole::Voter,
-                false => MemberRole::Learner,
+            role: if votes {
+                MemberRole::Voter
+            } else {
+                MemberRole::Learner
             },
             leads: leader == Some(node.member),
             supports: hosts.get(&node.name).and_then(|host| host.supports),

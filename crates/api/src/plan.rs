@@ -158,9 +158,10 @@ pub enum NoReturn {
 
 impl NoReturn {
     fn of(plan: &plan::Plan) -> Option<Self> {
-        match plan.past_no_return {
-            true => Some(Self::Passed),
-            false => plan.is_irreversible().then_some(Self::Ahead),
+        if plan.past_no_return {
+            Some(Self::Passed)
+        } else {
+            plan.is_irreversible().then_some(Self::Ahead)
         }
     }
 }
@@ -306,12 +307,13 @@ fn node_statuses(
 /// Returns the number of approvals that a pending plan needs, and the required approvers who have
 /// not approved it yet.
 fn lacking(plan: &plan::Plan, state: &State) -> (usize, Vec<String>) {
-    match plan.status == plan::Status::Pending {
-        true => (
+    if plan.status == plan::Status::Pending {
+        (
             approvals::needed_for(state, plan),
             approvals::missing(state, plan),
-        ),
-        false => (0, Vec::new()),
+        )
+    } else {
+        (0, Vec::new())
     }
 }
 

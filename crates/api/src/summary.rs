@@ -223,9 +223,12 @@ fn headline(verdict: Verdict, state: &State, seen: &Seen, nodes: &[NodeState]) -
             })
         }
         Verdict::Updating | Verdict::Restarting | Verdict::GoingBack => {
-            let told = |plan: &Plan| match plan.cancelling {
-                true => format!("{} is being cancelled", way(plan, nodes)),
-                false => way(plan, nodes),
+            let told = |plan: &Plan| {
+                if plan.cancelling {
+                    format!("{} is being cancelled", way(plan, nodes))
+                } else {
+                    way(plan, nodes)
+                }
             };
             let live: Vec<&Plan> = state.live_plans().collect();
             match live[..] {
@@ -278,18 +281,22 @@ fn way(plan: &Plan, nodes: &[NodeState]) -> String {
         Some(_) => waiting::from(plan),
         None => others.into_iter().collect::<Vec<_>>().join(" and "),
     };
-    match plan.status == Status::RollingBack {
-        true => format!("{to} → {from}"),
-        false => format!("{from} → {to}"),
+    if plan.status == Status::RollingBack {
+        format!("{to} → {from}")
+    } else {
+        format!("{from} → {to}")
     }
 }
 
 impl HowFar {
     fn of(plan: &Plan, state: &State) -> Self {
         let back = plan.status == Status::RollingBack;
-        let is_done = |node: &&progress::Progress| match back {
-            true => node.status == progress::Status::RolledBack,
-            false => node.status == progress::Status::Updated,
+        let is_done = |node: &&progress::Progress| {
+            if back {
+                node.status == progress::Status::RolledBack
+            } else {
+                node.status == progress::Status::Updated
+            }
         };
         // A plan that is rolling back or being cancelled starts no further nodes, so only those
         // that received a permit count.
@@ -317,11 +324,8 @@ impl HowFar {
             plan: plan.id,
             done: done.len(),
             total,
-            left_ms: match done.is_empty() {
-                true => first(),
-                false => left_ms,
-            }
-            .filter(|left| *left > 0 && !is_held),
+            left_ms: if done.is_empty() { first() } else { left_ms }
+                .filter(|left| *left > 0 && !is_held),
         }
     }
 }

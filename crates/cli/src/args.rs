@@ -100,9 +100,12 @@ impl Cli {
     pub fn read() -> Self {
         let given = std::env::args_os().collect::<Vec<_>>();
         let all = given.iter().any(|word| word == "--help-all");
-        let words = given.into_iter().map(|word| match word == "--help-all" {
-            true => "--help".into(),
-            false => word,
+        let words = given.into_iter().map(|word| {
+            if word == "--help-all" {
+                "--help".into()
+            } else {
+                word
+            }
         });
         let detail = if all { Detail::All } else { Detail::Common };
         Self::parse_words(words.collect(), detail).unwrap_or_else(|error| error.exit())

@@ -156,9 +156,10 @@ impl Driver {
 
     /// Returns the next time at which a probe, a sample or a state machine timeout is due.
     fn due(&self, background: &Background) -> Option<Instant> {
-        let probe = match background.probing {
-            true => None,
-            false => background.probed_at.map(|at| at + self.probe_every()),
+        let probe = if background.probing {
+            None
+        } else {
+            background.probed_at.map(|at| at + self.probe_every())
         };
         let now_ms = boot::now_ms();
         let machine = self.host.due_ms(now_ms);
@@ -170,9 +171,10 @@ impl Driver {
 
     /// Returns the probe interval. During an update, the plan sets it.
     fn probe_every(&self) -> Duration {
-        match self.in_hand() {
-            true => self.host.probe_pace().0.as_duration(),
-            false => PROBE_IDLE,
+        if self.in_hand() {
+            self.host.probe_pace().0.as_duration()
+        } else {
+            PROBE_IDLE
         }
     }
 
@@ -358,9 +360,10 @@ impl Driver {
         background.act = Some((id, unwanted.clone()));
         let running = tokio::spawn(async move {
             let run = effects.run(&act, &unwanted);
-            match act.ends_early() {
-                true => unwanted.run_until_cancelled(run).await,
-                false => Some(run.await),
+            if act.ends_early() {
+                unwanted.run_until_cancelled(run).await
+            } else {
+                Some(run.await)
             }
         });
         tokio::spawn(async move {

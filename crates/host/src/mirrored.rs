@@ -71,9 +71,10 @@ impl Mirrored {
         let length = std::mem::take(&mut self.length);
         bytes.resize(bytes.len().next_multiple_of(STEP).max(length), b' ');
         for path in &self.paths {
-            match bytes.len() == length && path.exists() {
-                true => overwrite(path, &bytes).map_err(at("write", path))?,
-                false => files::write_durably(path, &bytes, 0o600)?,
+            if bytes.len() == length && path.exists() {
+                overwrite(path, &bytes).map_err(at("write", path))?
+            } else {
+                files::write_durably(path, &bytes, 0o600)?
             }
         }
         self.length = bytes.len();

@@ -108,13 +108,14 @@ async fn run_with(
             return Err(failed(format!("timed out after {within:?}")));
         }
     };
-    match status.success() {
-        true => Ok(()),
-        false => Err(Error::Refused {
+    if status.success() {
+        Ok(())
+    } else {
+        Err(Error::Refused {
             program: program.clone(),
             status: status.to_string(),
             said: last_line(&mut said).map_or_else(String::new, |line| format!(": {line}")),
-        }),
+        })
     }
 }
 

@@ -124,9 +124,12 @@ impl Dialer {
             self.fault(to, me, Kind::Answer, &sent, None).await?;
             Ok(answer)
         };
-        let late = || match sent.load(Ordering::Relaxed) {
-            true => CallError::TimedOut,
-            false => CallError::NotSent("timed out while connecting".to_owned()),
+        let late = || {
+            if sent.load(Ordering::Relaxed) {
+                CallError::TimedOut
+            } else {
+                CallError::NotSent("timed out while connecting".to_owned())
+            }
         };
         timeout(within, called)
             .await

@@ -23,10 +23,11 @@ impl Wal {
     pub(super) fn start(database: Arc<Database>) -> io::Result<Self> {
         let (sender, worker) = worker("raft-wal", move |group: Vec<Option<Waiting>>| {
             let waiting: Vec<Waiting> = group.into_iter().flatten().collect();
-            match waiting.is_empty() {
+            if waiting.is_empty() {
                 // A failed flush is already handled as a fatal error.
-                true => drop(database.flush()),
-                false => sync_for(&database, waiting),
+                drop(database.flush())
+            } else {
+                sync_for(&database, waiting)
             }
         })?;
         Ok(Self {

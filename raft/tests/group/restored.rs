@@ -20,9 +20,10 @@ fn copy(from: &Path, to: &Path) {
     for entry in fs::read_dir(from).unwrap() {
         let entry = entry.unwrap();
         let to = to.join(entry.file_name());
-        match entry.file_type().unwrap().is_dir() {
-            true => copy(&entry.path(), &to),
-            false => drop(fs::copy(entry.path(), to).unwrap()),
+        if entry.file_type().unwrap().is_dir() {
+            copy(&entry.path(), &to)
+        } else {
+            drop(fs::copy(entry.path(), to).unwrap())
         }
     }
 }
@@ -141,9 +142,10 @@ struct Deaf(AtomicBool);
 
 impl Faults for Deaf {
     fn before(&self, _: u64, _: u64, kind: Kind) -> Verdict {
-        match kind == Kind::Report && self.0.load(Ordering::SeqCst) {
-            true => Verdict::Refuse,
-            false => Verdict::Pass,
+        if kind == Kind::Report && self.0.load(Ordering::SeqCst) {
+            Verdict::Refuse
+        } else {
+            Verdict::Pass
         }
     }
 }

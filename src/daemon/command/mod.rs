@@ -108,18 +108,20 @@ fn adopt(wanted: Wanted) -> Exit {
 fn starts(config: &Path, systemctl_verb: &str) -> String {
     let is_unit = Path::new("/run/systemd/system").is_dir()
         && Path::new("/usr/lib/systemd/system/aegis-updates.service").exists();
-    match is_unit && config == Path::new(DEFAULT_PATH) {
-        true => format!("systemctl {systemctl_verb} aegis-updates"),
-        false => format!("aegis-updates serve{}", flag(config)),
+    if is_unit && config == Path::new(DEFAULT_PATH) {
+        format!("systemctl {systemctl_verb} aegis-updates")
+    } else {
+        format!("aegis-updates serve{}", flag(config))
     }
 }
 
 /// Returns the `--config` argument for a suggested command, or an empty string for the default
 /// path.
 fn flag(config: &Path) -> String {
-    match config == Path::new(DEFAULT_PATH) {
-        true => String::new(),
-        false => format!(" --config {}", config.display()),
+    if config == Path::new(DEFAULT_PATH) {
+        String::new()
+    } else {
+        format!(" --config {}", config.display())
     }
 }
 

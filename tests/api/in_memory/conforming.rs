@@ -138,9 +138,10 @@ impl Described<'_> {
                 .iter()
                 .filter_map(|way| self.holds(way, value, at).err())
                 .collect();
-            return match wrong.len() < ways.len() {
-                true => Ok(()),
-                false => Err(wrong.join(", or ")),
+            return if wrong.len() < ways.len() {
+                Ok(())
+            } else {
+                Err(wrong.join(", or "))
             };
         }
         let kinds = match &schema["type"] {

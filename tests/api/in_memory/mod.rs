@@ -103,10 +103,11 @@ impl Face {
             .await
             .expect("infallible");
         let (parts, body) = response.into_parts();
-        let bytes = match parts.headers["content-type"] == "text/event-stream" {
+        let bytes = if parts.headers["content-type"] == "text/event-stream" {
             // An event stream may never end, so do not read it.
-            true => Bytes::new(),
-            false => body.collect().await.expect("a body").to_bytes(),
+            Bytes::new()
+        } else {
+            body.collect().await.expect("a body").to_bytes()
         };
         Told {
             status: parts.status,

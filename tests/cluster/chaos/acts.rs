@@ -281,8 +281,9 @@ fn start(hosts: &mut Hosts, name: &NodeName, digest: Digest) -> Result<Gave, Fai
 }
 
 fn holds(so: bool, otherwise: &str) -> Result<Gave, Failure> {
-    match so {
-        true => Ok(Gave::Nothing),
-        false => Err(Failure::new(FailureKind::Lasting, otherwise)),
+    if so {
+        Ok(Gave::Nothing)
+    } else {
+        Err(Failure::new(FailureKind::Lasting, otherwise))
     }
 }

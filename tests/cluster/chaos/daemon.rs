@@ -182,9 +182,10 @@ fn driver(place: &Place, world: &World, member_service: Arc<MemberService>) -> D
     }
     let file = LedgerFile::new(&ledgers, &supervisor);
     let ledger = file.load(&place.name).unwrap();
-    let switch = match ledger.ready {
-        true => Switch::new(State::Ready, "as before this daemon started"),
-        false => Switch::new(State::Drained, "the node is being updated"),
+    let switch = if ledger.ready {
+        Switch::new(State::Ready, "as before this daemon started")
+    } else {
+        Switch::new(State::Drained, "the node is being updated")
     };
     world
         .fleet

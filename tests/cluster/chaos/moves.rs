@@ -36,9 +36,10 @@ impl Trouble {
         let Some(gone) = self.one_that_may_go() else {
             return;
         };
-        let backup = match self.random.percent(50) {
-            true => self.back_up(&gone).await,
-            false => None,
+        let backup = if self.random.percent(50) {
+            self.back_up(&gone).await
+        } else {
+            None
         };
         // Always finish the join. An admitted member without a daemon would be a permanent fault.
         self.world.clone().join().await;

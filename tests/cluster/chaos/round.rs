@@ -54,9 +54,10 @@ pub async fn run(seed: u64, setting: Setting, met: Arc<Met>) -> Ended {
     let mut busy = clients(&world, &mut random, &stopped);
     if !world.setting.calm {
         // Vary the fault rate, so that plans make progress in some rounds and hardly any in others.
-        let pace = match random.percent(60) {
-            true => (500, 3_000),
-            false => (100, 900),
+        let pace = if random.percent(60) {
+            (500, 3_000)
+        } else {
+            (100, 900)
         };
         for number in 0..2 {
             let trouble = Trouble {

@@ -65,17 +65,20 @@ fn strategy(random: &mut Random, members: usize) -> Strategy {
             1 => OnNodeFailure::Pause,
             _ => OnNodeFailure::RollbackAll,
         },
-        on_unreachable: match one_of(random, 50) {
-            true => OnUnreachable::Pause,
-            false => OnUnreachable::Skip,
+        on_unreachable: if one_of(random, 50) {
+            OnUnreachable::Pause
+        } else {
+            OnUnreachable::Skip
         },
-        on_quorum_loss: match one_of(random, 75) {
-            true => OnQuorumLoss::RollbackAll,
-            false => OnQuorumLoss::Pause,
+        on_quorum_loss: if one_of(random, 75) {
+            OnQuorumLoss::RollbackAll
+        } else {
+            OnQuorumLoss::Pause
         },
-        on_handoff_failure: match one_of(random, 75) {
-            true => OnHandoffFailure::Proceed,
-            false => OnHandoffFailure::Pause,
+        on_handoff_failure: if one_of(random, 75) {
+            OnHandoffFailure::Proceed
+        } else {
+            OnHandoffFailure::Pause
         },
         deadlines: Deadlines {
             staging: Millis(8_000),

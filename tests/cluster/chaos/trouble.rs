@@ -109,9 +109,10 @@ impl Trouble {
         self.with_life(&name, Life::freeze);
         self.world.met.count(platform::STILL);
         // Sometimes freeze for longer than a permit's lease.
-        let (least, most) = match self.random.percent(25) {
-            true => (4_200, 7_000),
-            false => (200, 2_500),
+        let (least, most) = if self.random.percent(25) {
+            (4_200, 7_000)
+        } else {
+            (200, 2_500)
         };
         self.lasts(least, most).await;
         self.with_life(&name, Life::thaw);

@@ -71,9 +71,10 @@ impl Faults for Weather {
     fn before(&self, from: u64, to: u64, kind: Kind) -> Verdict {
         let mut sky = self.sky.lock().unwrap();
         if sky.cuts.contains(&(from, to)) {
-            return match sky.refuses {
-                true => Verdict::Refuse,
-                false => Verdict::Drop,
+            return if sky.refuses {
+                Verdict::Refuse
+            } else {
+                Verdict::Drop
             };
         }
         let Rough {

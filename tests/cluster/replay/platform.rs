@@ -122,9 +122,10 @@ pub async fn listen(address: SocketAddr) -> TcpListener {
 /// Creates a directory in `/dev/shm` if that exists, because syncs are free there.
 pub fn empty_dir() -> TempDir {
     let memory = Path::new("/dev/shm");
-    let made = match memory.is_dir() {
-        true => TempDir::new_in(memory),
-        false => TempDir::new(),
+    let made = if memory.is_dir() {
+        TempDir::new_in(memory)
+    } else {
+        TempDir::new()
     };
     made.expect("a directory")
 }

@@ -92,9 +92,10 @@ async fn play(
     sleep(Duration::from_millis(random.random_range(0..MOMENT_MAX_MS))).await;
 
     let names = cluster.names();
-    let struck: Vec<String> = match all {
-        true => names,
-        false => vec![names[random.random_range(0..names.len())].clone()],
+    let struck: Vec<String> = if all {
+        names
+    } else {
+        vec![names[random.random_range(0..names.len())].clone()]
     };
     // This write is acknowledged just before the cut and must survive it.
     let key = format!("acknowledged-{cut}");
@@ -173,9 +174,10 @@ async fn survived(
         .post("/cluster/join-tokens", &json!({}), key, PATIENCE)
         .await;
     let again = again.map_err(|error| error.to_string())?;
-    match again["id"] == token["id"] {
-        true => Ok(()),
-        false => Err(format!("I12: {token} was acknowledged, and now {again}")),
+    if again["id"] == token["id"] {
+        Ok(())
+    } else {
+        Err(format!("I12: {token} was acknowledged, and now {again}"))
     }
 }
 
@@ -202,12 +204,13 @@ async fn not_back(cluster: &Cluster, before: &[u64]) -> Result<(), String> {
         terms.iter().all(|term| *term > 0).then_some(terms)
     })
     .await;
-    match after
+    if after
         .iter()
         .zip(before)
         .all(|(after, before)| after >= before)
     {
-        true => Ok(()),
-        false => Err(format!("I15: terms {before:?} became {after:?}")),
+        Ok(())
+    } else {
+        Err(format!("I15: terms {before:?} became {after:?}"))
     }
 }

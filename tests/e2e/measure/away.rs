@@ -146,9 +146,10 @@ async fn by_hand(version: &str) -> u64 {
     let _node = place.start(&installed);
     let mut good = 0;
     while good < health_successes {
-        good = match place.is_healthy().await {
-            true => good + 1,
-            false => 0,
+        good = if place.is_healthy().await {
+            good + 1
+        } else {
+            0
         };
         if good < health_successes {
             sleep(health_interval.as_duration()).await;

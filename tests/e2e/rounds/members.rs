@@ -111,9 +111,10 @@ async fn under_old_id(ground: &mut Ground, name: &str) -> Result<(), String> {
     }
     let host = ground.cluster.host_mut(name).unwrap();
     if let Some(ended) = host.ended() {
-        return match ended.contains(STORAGE) {
-            true => Ok(()),
-            false => Err(ended),
+        return if ended.contains(STORAGE) {
+            Ok(())
+        } else {
+            Err(ended)
         };
     }
     let member = host.ports.api.address();

@@ -74,9 +74,10 @@ pub async fn publish(ground: &Ground, script: &Script) -> (Release, Value) {
 
 pub async fn execute(ground: &Ground, script: &Script, release: &Release, body: &Value) -> PlanId {
     let key = format!("round-{}-{}", script.seed, body["version"]);
-    match script.maintained {
-        true => approved::begin(&ground.cluster, release, body, &key).await,
-        false => ground.api().begin_plan(body, &key).await.unwrap(),
+    if script.maintained {
+        approved::begin(&ground.cluster, release, body, &key).await
+    } else {
+        ground.api().begin_plan(body, &key).await.unwrap()
     }
 }
 

@@ -134,8 +134,9 @@ fn same_again(result: &Result<Reply, Refusal>) -> Result<(), String> {
 /// Checks that the state is unchanged after it is encoded as rows and restored.
 fn restored(state: &State) -> Result<(), String> {
     let read = image::restore(image::all(state)?.into_iter())?;
-    match image::digest(&read)? == image::digest(state)? {
-        true => Ok(()),
-        false => Err("the state changed when it was restored from its rows".to_owned()),
+    if image::digest(&read)? == image::digest(state)? {
+        Ok(())
+    } else {
+        Err("the state changed when it was restored from its rows".to_owned())
     }
 }

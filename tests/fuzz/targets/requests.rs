@@ -143,9 +143,10 @@ async fn ask(request: Request<Body>) -> Result<Verdict, String> {
         return Err(format!("{status} {body} to {shown}"));
     }
     if status.is_success() {
-        return match body["success"] == json!(true) {
-            true => Ok(Verdict::Accepted),
-            false => Err(format!("{status} {body} to {shown}")),
+        return if body["success"] == json!(true) {
+            Ok(Verdict::Accepted)
+        } else {
+            Err(format!("{status} {body} to {shown}"))
         };
     }
     let told = ["error", "code", "remedy"]
@@ -154,9 +155,10 @@ async fn ask(request: Request<Body>) -> Result<Verdict, String> {
     if body["success"] != json!(false) || !told || !body["details"].is_object() {
         return Err(format!("{status} {body} to {shown}"));
     }
-    match core.journal_length() == before {
-        true => Ok(Verdict::Refused),
-        false => Err(format!("{status} {body} wrote to the journal: {shown}")),
+    if core.journal_length() == before {
+        Ok(Verdict::Refused)
+    } else {
+        Err(format!("{status} {body} wrote to the journal: {shown}"))
     }
 }
 

@@ -60,8 +60,9 @@ fn judge(bytes: &[u8]) -> Result<Verdict, String> {
         return Err(format!("the row was written back under {keys:?}"));
     }
     let again = restore(written.iter().cloned())?;
-    match all(&again)? == written {
-        true => Ok(Verdict::Accepted),
-        false => Err("the rows changed in a second round trip".to_owned()),
+    if all(&again)? == written {
+        Ok(Verdict::Accepted)
+    } else {
+        Err("the rows changed in a second round trip".to_owned())
     }
 }

@@ -57,9 +57,10 @@ fn judge(bytes: &[u8]) -> Result<Verdict, String> {
         ticket.is_some(),
         origins,
     ];
-    match read.contains(&true) {
-        true => Ok(Verdict::Accepted),
-        false => Ok(Verdict::Unread),
+    if read.contains(&true) {
+        Ok(Verdict::Accepted)
+    } else {
+        Ok(Verdict::Unread)
     }
 }
 

@@ -53,9 +53,10 @@ impl Library {
         }
         fs::create_dir_all(&self.home).map_err(at(self.home.display()))?;
         let _lock = kept::locked(&self.home.join("lock"))?;
-        match kept::is_whole(&place) {
-            true => Ok(()),
-            false => build(&self.source, &self.compiler, &place),
+        if kept::is_whole(&place) {
+            Ok(())
+        } else {
+            build(&self.source, &self.compiler, &place)
         }
     }
 }

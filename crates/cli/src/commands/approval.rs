@@ -78,9 +78,10 @@ pub async fn approve(session: &Session, id: &str, key: &Path) -> Done {
     let answer: PlanWritten = session.client.post(&path, &body).await?;
     if let Written::Whole(plan) = answer.plan {
         let (given, needed) = (plan.approved_by.len(), plan.approvals_needed);
-        match given < needed || !plan.approvals_missing.is_empty() {
-            true => note!("approved; the plan has {given} of {needed} required approvals"),
-            false => note!("approved; {} can now start the plan", plan.creator),
+        if given < needed || !plan.approvals_missing.is_empty() {
+            note!("approved; the plan has {given} of {needed} required approvals")
+        } else {
+            note!("approved; {} can now start the plan", plan.creator)
         }
     }
     Ok(Exit::Reached)

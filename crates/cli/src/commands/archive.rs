@@ -136,11 +136,12 @@ fn read(file: &Path) -> Result<Records, Failure> {
     let digest = backup.digest();
     let export =
         check(file, &[])?.map_err(|what| bad(format!("the backup was modified: {what}")))?;
-    match export.snapshots.iter().any(|taken| taken.records == digest) {
-        true => Ok(backup),
-        false => Err(bad(
+    if export.snapshots.iter().any(|taken| taken.records == digest) {
+        Ok(backup)
+    } else {
+        Err(bad(
             "the backup was modified: its cluster state matches no state snapshot in its journal"
                 .to_owned(),
-        )),
+        ))
     }
 }

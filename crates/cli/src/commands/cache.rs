@@ -109,9 +109,10 @@ pub async fn run(session: &Session, Verbs::Cache(verb): Verbs) -> Done {
         CacheVerb::Invalidate { keys, epoch, .. } => {
             let body = Invalidate { keys, epoch };
             let api::Done { changed } = client.post("/cache/invalidations", &body).await?;
-            match changed {
-                true => note!("invalidated values from before cache epoch {epoch} on every member"),
-                false => note!("no change: already invalidated"),
+            if changed {
+                note!("invalidated values from before cache epoch {epoch} on every member")
+            } else {
+                note!("no change: already invalidated")
             }
         }
     }

@@ -341,13 +341,10 @@ async fn rotate_ca(session: &Session, own: Option<(PathBuf, PathBuf)>) -> Result
         ca: own.transpose()?,
     };
     let api::Done { changed } = session.client.post("/cluster/ca", &body).await?;
-    match changed {
-        true => note!(
-            "CA rotation started; it completes automatically once every member uses the new CA"
-        ),
-        false => note!(
-            "a CA rotation is already in progress; wait for it to finish before starting another"
-        ),
+    if changed {
+        note!("CA rotation started; it completes automatically once every member uses the new CA")
+    } else {
+        note!("a CA rotation is already in progress; wait for it to finish before starting another")
     }
     note!("to see which members it is waiting for, run `aegis-updates cluster show`");
     note!(

@@ -111,9 +111,10 @@ pub fn check(path: &Path, wanted: &[Digest]) -> Result<Result<Export, String>, F
         if let Err(what) = export.add(&record?) {
             return Ok(Err(format!("line {}: {what}", export.count + 1)));
         }
-        export.found = match wanted.contains(&export.chain) {
-            true => Some(export.chain),
-            false => export.found,
+        export.found = if wanted.contains(&export.chain) {
+            Some(export.chain)
+        } else {
+            export.found
         };
     }
     Ok(Ok(export))

@@ -359,12 +359,13 @@ async fn prune(session: &Session, path: &Path, keep: Millis) -> Done {
     };
     let body = PruneJournal { chain };
     let api::Done { changed } = session.client.post("/journal/prune", &body).await?;
-    match changed {
-        true => note!(
+    if changed {
+        note!(
             "pruned the journal; keep {}, because the members no longer have the pruned records",
             path.display()
-        ),
-        false => note!("no change: these records were already pruned"),
+        )
+    } else {
+        note!("no change: these records were already pruned")
     }
     Ok(Exit::Reached)
 }

@@ -169,12 +169,13 @@ pub async fn run(session: &Session, Verbs::Node(verb): Verbs) -> Done {
             let Node {
                 digest, installed, ..
             } = answer.node;
-            match installed == digest {
-                true => note!("accepted the binary that is running on {node}"),
-                false => note!(
+            if installed == digest {
+                note!("accepted the binary that is running on {node}")
+            } else {
+                note!(
                     "accepted the binary installed on {node}; it takes effect at the next start. To start it with the usual \
                      checks, run `aegis-updates roll VERSION`"
-                ),
+                )
             }
         }
         NodeVerb::Leave { .. } => {

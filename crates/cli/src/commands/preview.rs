@@ -54,9 +54,10 @@ pub async fn preview(session: &Session, body: &CreatePlan, simulate: bool) -> Do
     if simulate {
         return simulated(session, body).await;
     }
-    Ok(match shown(session, body).await?.ready {
-        true => Exit::Reached,
-        false => Exit::Refused,
+    Ok(if shown(session, body).await?.ready {
+        Exit::Reached
+    } else {
+        Exit::Refused
     })
 }
 

@@ -377,9 +377,10 @@ fn way(preview: &Preview, to: &str) -> String {
         0 => String::new(),
         count => format!("; {count} of {} nodes already up to date", nodes.len()),
     };
-    let from = match running.is_empty() {
-        true => String::new(),
-        false => format!("{running} → "),
+    let from = if running.is_empty() {
+        String::new()
+    } else {
+        format!("{running} → ")
     };
     let nodes = few(&names);
     let how = pace(preview);

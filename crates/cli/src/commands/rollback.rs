@@ -43,9 +43,10 @@ pub struct RollbackArgs {
 }
 
 pub(crate) async fn run(session: &Session, args: RollbackArgs) -> Done {
-    match args.restore {
-        true => restore(session, args.plan).await,
-        false => rollback(session, args.plan, args.data).await,
+    if args.restore {
+        restore(session, args.plan).await
+    } else {
+        rollback(session, args.plan, args.data).await
     }
 }
 

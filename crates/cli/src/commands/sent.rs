@@ -49,9 +49,10 @@ async fn send(
     query: &str,
 ) -> Result<Sent, Failure> {
     let signed = signed(session, &file, version).await?;
-    let file = match file.is_dir() {
-        true => lying_in(&file, version, signed)?,
-        false => file,
+    let file = if file.is_dir() {
+        lying_in(&file, version, signed)?
+    } else {
+        file
     };
     let path = file.clone();
     let read = off_runtime(move || {
@@ -71,16 +72,17 @@ async fn send(
         read.map_err(|error| Failure::usage(format!("{}: {error}", file.display())))?;
     if taken.is_none() && carried::metadata(&file).is_ok() {
         let (shown, is_known) = (file.display(), signed.is_some());
-        return Err(Failure::usage(match is_known {
-            true => format!(
+        return Err(Failure::usage(if is_known {
+            format!(
                 "{shown} does not contain the file of release {version}; \
                  include the repository's `targets` directory in the archive"
-            ),
-            false => format!(
+            )
+        } else {
+            format!(
                 "{shown} is a release repository, but the cluster has no signed release {version}; \
                  run `aegis-updates release archive import {shown}`. If the repository is not \
                  trusted yet, first run `aegis-updates release trust ROOT --at URL`"
-            ),
+            )
         }));
     }
     let file = taken

@@ -102,9 +102,10 @@ pub async fn run(session: &Session, Verbs::Snapshot(verb): Verbs) -> Done {
         SnapshotVerb::Abort { snapshot } => {
             let path = format!("/snapshots/{snapshot}");
             let api::Done { changed } = client.delete(&path).await?;
-            match changed {
-                true => note!("aborted state snapshot {snapshot}"),
-                false => note!("state snapshot {snapshot} has already ended"),
+            if changed {
+                note!("aborted state snapshot {snapshot}")
+            } else {
+                note!("state snapshot {snapshot} has already ended")
             }
         }
         SnapshotVerb::Status => {

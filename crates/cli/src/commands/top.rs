@@ -147,9 +147,10 @@ async fn version(session: &Session) -> Done {
     let answer: Versions = session.client.get("/version").await?;
     output::rows(session.globals.output, &answer, &answer.nodes, VERSIONS);
     if session.globals.output == Format::Table {
-        let agree = match answer.agree {
-            true => "all nodes run the same release",
-            false => "the nodes do not all report the same release",
+        let agree = if answer.agree {
+            "all nodes run the same release"
+        } else {
+            "the nodes do not all report the same release"
         };
         note!("{agree}; this CLI is version {}", env!("CARGO_PKG_VERSION"));
     }

@@ -124,9 +124,10 @@ async fn run(session: &Session, id: &str, asked: PlanStatus, told: Progress) -> 
 /// Prints progress until the plan ends or needs an operator, and returns the plan's state at that
 /// point.
 async fn follow(session: &Session, id: &str, told: Progress) -> Result<ShownPlan, Failure> {
-    match std::io::stderr().is_terminal() && !told.as_lines {
-        true => redraw(session, id).await,
-        false => read_events(session, id, told).await,
+    if std::io::stderr().is_terminal() && !told.as_lines {
+        redraw(session, id).await
+    } else {
+        read_events(session, id, told).await
     }
 }
 
@@ -141,9 +142,10 @@ impl Lost {
         let stays =
             matches!(&error, Error::Refused(refused) if !matches!(refused.status, 429 | 503));
         let since = self.0.get_or_insert_with(Instant::now);
-        match stays || since.elapsed() > LOST_MAX {
-            true => Err(error.into()),
-            false => Ok(()),
+        if stays || since.elapsed() > LOST_MAX {
+            Err(error.into())
+        } else {
+            Ok(())
         }
     }
 }

@@ -84,9 +84,12 @@ fn lay_out(command: Command, parent: &str, globals: &[Arg], detail: Detail) -> C
     // clap does not propagate a global flag to a command that declares it, so each command can hide its own copy.
     let mut command = command
         .args(globals)
-        .mut_args(|arg| match flags::applies(path, &arg) {
-            true => describe(arg, detail),
-            false => arg.hide(true),
+        .mut_args(|arg| {
+            if flags::applies(path, &arg) {
+                describe(arg, detail)
+            } else {
+                arg.hide(true)
+            }
         })
         .mut_subcommands(|child| lay_out(child, path, globals, detail));
     let examples = examples::of(path);
@@ -146,9 +149,10 @@ mod tests {
     use super::*;
 
     fn help(words: &str) -> String {
-        let detail = match words.ends_with("--help-all") {
-            true => Detail::All,
-            false => Detail::Common,
+        let detail = if words.ends_with("--help-all") {
+            Detail::All
+        } else {
+            Detail::Common
         };
         let words = format!("aegis-updates {}", words.trim_end_matches("-all"));
         let parsed = command(detail).try_get_matches_from(words.split(' '));

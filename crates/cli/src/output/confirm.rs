@@ -47,9 +47,10 @@ pub fn typed(yes: bool, what: &str, name: &str) -> Result<(), Failure> {
 
 /// Returns an error if stdin is not a terminal and `--yes` was not given.
 pub fn can_ask(session: &Session) -> Result<(), Failure> {
-    match session.globals.yes {
-        true => Ok(()),
-        false => there_is_a_terminal(),
+    if session.globals.yes {
+        Ok(())
+    } else {
+        there_is_a_terminal()
     }
 }
 

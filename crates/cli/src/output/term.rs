@@ -25,9 +25,10 @@ pub fn remark(text: &str) {
 /// Prints a message to stderr. The message is wrapped only on a terminal, because scripts search it
 /// for phrases.
 pub fn tell(text: &str) {
-    match io::stderr().is_terminal() {
-        true => remark(&fitted(text)),
-        false => remark(text),
+    if io::stderr().is_terminal() {
+        remark(&fitted(text))
+    } else {
+        remark(text)
     }
 }
 

@@ -57,9 +57,10 @@ impl NodeName {
 /// compares a name with its clone, so pointers are compared first.
 impl Ord for NodeName {
     fn cmp(&self, other: &Self) -> Ordering {
-        match Arc::ptr_eq(&self.0, &other.0) {
-            true => Ordering::Equal,
-            false => self.0.cmp(&other.0),
+        if Arc::ptr_eq(&self.0, &other.0) {
+            Ordering::Equal
+        } else {
+            self.0.cmp(&other.0)
         }
     }
 }

@@ -55,9 +55,10 @@ impl Supported {
         if self.includes(version) {
             return Ok(());
         }
-        let which = match version > self.newest {
-            true => "newer",
-            false => "older",
+        let which = if version > self.newest {
+            "newer"
+        } else {
+            "older"
         };
         Err(format!(
             "the cluster is at version {version}, but this daemon supports {self}; start the {which} daemon"
@@ -73,9 +74,10 @@ impl fmt::Display for Cluster {
 
 impl fmt::Display for Supported {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.oldest == self.newest {
-            true => write!(f, "only {}", self.newest),
-            false => write!(f, "{} to {}", self.oldest, self.newest),
+        if self.oldest == self.newest {
+            write!(f, "only {}", self.newest)
+        } else {
+            write!(f, "{} to {}", self.oldest, self.newest)
         }
     }
 }

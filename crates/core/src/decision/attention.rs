@@ -392,9 +392,10 @@ fn revoked(state: &State, view: &ClusterView) -> Vec<Wait> {
         let mut wait = waiting::revoked(quarantine, &nodes, &leaving);
         wait.help = one_version::helps(state, &runs, Some(nodes.first()?));
         let others = "to list other releases";
-        Some(match wait.help.is_empty() {
-            true => wait.help(others, "aegis-updates release list"),
-            false => wait,
+        Some(if wait.help.is_empty() {
+            wait.help(others, "aegis-updates release list")
+        } else {
+            wait
         })
     };
     let known = state.quarantine.values();

@@ -89,9 +89,12 @@ pub fn decide(state: &State, view: &ClusterView) -> Decision {
         if decision.proposal.is_some() || decision.handoff.is_some() {
             return decision;
         }
-        waits.extend(decision.waits.into_iter().map(|wait| match are_several {
-            true => wait.of_plan(plan.id),
-            false => wait,
+        waits.extend(decision.waits.into_iter().map(|wait| {
+            if are_several {
+                wait.of_plan(plan.id)
+            } else {
+                wait
+            }
         }));
     }
     let unattended = || unattended::next(state, view);

@@ -108,9 +108,10 @@ pub fn members(state: &State, view: &ClusterView, candidate: &Node) -> Result<()
         .into_iter()
         .map(|member| called(state, *member))
         .collect();
-    let missing = match behind.is_empty() {
-        true => String::new(),
-        false => format!("; lagging or unreachable: {}", behind.join(", ")),
+    let missing = if behind.is_empty() {
+        String::new()
+    } else {
+        format!("; lagging or unreachable: {}", behind.join(", "))
     };
     let detail = format!(
         "only {} of {} voters would remain without {} (quorum is {needed}){missing}",

@@ -135,9 +135,10 @@ fn paused(plan: &Plan, obstacles: &Obstacles) -> Wait {
     // A blocked plan would pause again as soon as it was resumed.
     let stands = obstacles.is_quarantined || !obstacles.failed.is_empty();
     if obstacles.silent.is_empty() && !(stands && can_turn) {
-        let when = match plan.cancelling {
-            true => "to finish cancelling it".to_owned(),
-            false => format!("to continue to {}", leads_to(plan, of)),
+        let when = if plan.cancelling {
+            "to finish cancelling it".to_owned()
+        } else {
+            format!("to continue to {}", leads_to(plan, of))
         };
         wait = wait.help(when, resume(plan));
     }

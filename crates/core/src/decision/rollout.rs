@@ -30,9 +30,10 @@ pub fn next(state: &State, view: &ClusterView, plan: &Plan) -> Decision {
         match &progress.status {
             Status::Pending | Status::Staging => {
                 let for_ms = state.run_ms().saturating_sub(progress.since_run_ms);
-                waits.push(match is_heard(view, name) {
-                    true => waiting::staging(plan, name, for_ms),
-                    false => silent(state, view, plan, name),
+                waits.push(if is_heard(view, name) {
+                    waiting::staging(plan, name, for_ms)
+                } else {
+                    silent(state, view, plan, name)
                 });
             }
             Status::Updating { .. } => match in_hand(state, view, plan, node) {
@@ -194,9 +195,10 @@ pub fn host_works(state: &State, view: &ClusterView, plan: &Plan, node: &Node) -
     let goes_on = matches!(progress.status, Status::Updating { .. }) && !plan.leads_back();
     let back = back.filter(|_| goes_on);
     let left_ms = patience.0.saturating_sub(for_ms);
-    let on_failure = match plan.past_no_return {
-        true => OnNodeFailure::Pause,
-        false => plan.strategy.on_node_failure,
+    let on_failure = if plan.past_no_return {
+        OnNodeFailure::Pause
+    } else {
+        plan.strategy.on_node_failure
     };
     let next = match (back, on_failure) {
         (None, _) => "the node needs an operator, unless it recovers first".to_owned(),

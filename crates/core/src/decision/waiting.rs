@@ -37,12 +37,11 @@ pub fn no_leader(code: &str, why: &str) -> Wait {
 
 /// `unreachable` lists the hosts that did not respond, and `why` is the error from one of them.
 pub fn no_quorum(silent: &[&str], why: Option<&str>) -> Wait {
-    let detail = match silent.is_empty() {
-        true => "all daemons are reachable, but no leader has been elected yet".to_owned(),
-        false => {
-            let why = why.map_or_else(String::new, |why| format!(" ({why})"));
-            format!("no response from {}{why}", few(silent))
-        }
+    let detail = if silent.is_empty() {
+        "all daemons are reachable, but no leader has been elected yet".to_owned()
+    } else {
+        let why = why.map_or_else(String::new, |why| format!(" ({why})"));
+        format!("no response from {}{why}", few(silent))
     };
     Wait::new(WaitKind::Offer, "no_quorum", None, detail)
         .then("plans continue when a majority of the daemons is reachable")
@@ -81,9 +80,10 @@ pub fn staging(plan: &Plan, node: &NodeName, for_ms: u64) -> Wait {
         .then("the first update starts when every node has the release")
         .since(for_ms);
     let elsewhere = format!("aegis-updates plan edit {} --url URL", plan.id);
-    match plan.is_update() && for_ms > USUAL_MS {
-        true => wait.help("to fetch it from a faster mirror", elsewhere),
-        false => wait,
+    if plan.is_update() && for_ms > USUAL_MS {
+        wait.help("to fetch it from a faster mirror", elsewhere)
+    } else {
+        wait
     }
 }
 
@@ -150,12 +150,13 @@ pub fn drained(node: &NodeName, left_ms: u64) -> Wait {
 pub fn host_silent(node: &NodeName, next: &str, can_be_skipped: bool) -> Wait {
     let detail = format!("the plan is waiting for {node}, whose daemon is unreachable");
     let wait = Wait::passing("host_silent", node, detail).then(next);
-    match can_be_skipped {
-        true => wait.help_the_silent(node).help(
+    if can_be_skipped {
+        wait.help_the_silent(node).help(
             "to continue without it",
             format!("aegis-updates node skip {node}"),
-        ),
-        false => wait.help_the_silent(node),
+        )
+    } else {
+        wait.help_the_silent(node)
     }
 }
 
@@ -183,9 +184,10 @@ pub fn gates<'a>(
                 shut.gate
             )
         };
-        match can_pass {
-            true => wait.help("to override the check", pass()),
-            false => wait,
+        if can_pass {
+            wait.help("to override the check", pass())
+        } else {
+            wait
         }
     })
 }
@@ -209,11 +211,12 @@ pub fn rollback_notice(plan: &Plan) -> Wait {
 
 pub fn no_return(plan: &Plan) -> Wait {
     let to = to(plan);
-    let detail = match plan.past_no_return {
-        true => format!("past the point of no return: {to} changes the data irreversibly"),
-        false => format!(
+    let detail = if plan.past_no_return {
+        format!("past the point of no return: {to} changes the data irreversibly")
+    } else {
+        format!(
             "{to} changes the data irreversibly: a rollback is possible only until the first node restarts"
-        ),
+        )
     };
     Wait::new(WaitKind::Offer, "no_return", None, detail)
 }
@@ -241,9 +244,10 @@ pub fn not_approved(plan: PlanId, needed: usize, by: &[String], missing: &[Strin
         1 => "one approval from another approver".to_owned(),
         more => format!("{more} approvals"),
     };
-    let detail = match by.is_empty() {
-        true => format!("{plan} needs {left}"),
-        false => format!("{plan} needs {left}; approved by {}", by.join(" and ")),
+    let detail = if by.is_empty() {
+        format!("{plan} needs {left}")
+    } else {
+        format!("{plan} needs {left}; approved by {}", by.join(" and "))
     };
     let subject = Some(plan.to_string());
     let approve = format!("aegis-updates plan approve {plan} --key FILE --token-file FILE");
@@ -327,15 +331,14 @@ pub fn out_of_balancer(node: &NodeName) -> Wait {
 /// `versions` describes which nodes run which version. `on_purpose` is set if they differ only by
 /// scope.
 pub fn mixed(versions: &str, on_purpose: bool) -> Wait {
-    let (kind, detail) = match on_purpose {
-        true => (
+    let (kind, detail) = if on_purpose {
+        (
             WaitKind::Offer,
             format!("versions differ by scope: {versions}"),
-        ),
-        false => {
-            let detail = format!("nodes are running different versions: {versions}");
-            (WaitKind::NeedsPerson, detail)
-        }
+        )
+    } else {
+        let detail = format!("nodes are running different versions: {versions}");
+        (WaitKind::NeedsPerson, detail)
     };
     Wait::new(kind, "mixed", None, detail)
 }
@@ -408,12 +411,11 @@ pub fn replacing_ca(phase: Phase, behind: &[&NodeName]) -> Wait {
         ),
     };
     let names: Vec<&str> = behind.iter().map(|node| node.as_str()).collect();
-    let detail = match names.is_empty() {
-        true => format!("the CA is being rotated; every member {each}"),
-        false => {
-            let names = few(&names);
-            format!("the CA is being rotated; not every member {each} yet: {names}")
-        }
+    let detail = if names.is_empty() {
+        format!("the CA is being rotated; every member {each}")
+    } else {
+        let names = few(&names);
+        format!("the CA is being rotated; not every member {each} yet: {names}")
     };
     let wait = Wait::new(WaitKind::Passing, REPLACING_CA, None, detail).then(then);
     match behind.first() {
@@ -494,8 +496,9 @@ pub fn from(plan: &Plan) -> String {
     // Ignore nodes that already ran the release.
     let targets = targets.filter(|target| Some(target.digest) != release);
     let versions: BTreeSet<&str> = targets.map(|target| target.version.as_str()).collect();
-    match versions.is_empty() {
-        true => "?".to_owned(),
-        false => versions.into_iter().collect::<Vec<_>>().join(" and "),
+    if versions.is_empty() {
+        "?".to_owned()
+    } else {
+        versions.into_iter().collect::<Vec<_>>().join(" and ")
     }
 }

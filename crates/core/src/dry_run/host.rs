@@ -128,9 +128,10 @@ impl Stage {
         };
         let now_ms = self.now_ms;
         if let Some(host) = self.hosts.get_mut(name) {
-            host.unhealthy_since_ms = match is_healthy {
-                true => None,
-                false => host.unhealthy_since_ms.or(Some(now_ms)),
+            host.unhealthy_since_ms = if is_healthy {
+                None
+            } else {
+                host.unhealthy_since_ms.or(Some(now_ms))
             };
         }
         self.tell(name, Input::HealthProbe(probe));

@@ -260,9 +260,10 @@ impl Stage {
             let version = version.cloned().unwrap_or_else(|| digest.short());
             // With a short soak, the plan ends before the database becomes unhealthy, so label the
             // version.
-            let version = match self.wrong == Wrong::DiesLater && Some(digest) == self.target {
-                true => format!("{version} (unhealthy)"),
-                false => version,
+            let version = if self.wrong == Wrong::DiesLater && Some(digest) == self.target {
+                format!("{version} (unhealthy)")
+            } else {
+                version
             };
             *runs.entry(version).or_default() += 1;
         }

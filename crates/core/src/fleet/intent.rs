@@ -160,9 +160,10 @@ impl OthersHealthy {
             .chain(&self.unheard)
             .collect();
         let others: Vec<&NodeName> = all.filter(|name| !named.contains(name)).collect();
-        match digest(others.iter().copied()) == self.names {
-            true => others,
-            false => Vec::new(),
+        if digest(others.iter().copied()) == self.names {
+            others
+        } else {
+            Vec::new()
         }
     }
 }

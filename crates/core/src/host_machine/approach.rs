@@ -62,9 +62,10 @@ impl Turn<'_> {
     /// maintenance can cause both and clients must not return in the middle of it.
     pub fn drained(&mut self) -> Flow {
         let applied = self.memory.applied.as_ref();
-        match applied.is_some_and(|applied| applied.drain_over) {
-            true => self.put_back_for(Answer::Undrained),
-            false => Flow::Wait,
+        if applied.is_some_and(|applied| applied.drain_over) {
+            self.put_back_for(Answer::Undrained)
+        } else {
+            Flow::Wait
         }
     }
 

@@ -220,13 +220,14 @@ impl Turn<'_> {
         }
         self.run_for_work(Effect::Start {
             digest: wanted,
-            with: match work.goes_back() {
-                true => With::Before {
+            with: if work.goes_back() {
+                With::Before {
                     plan: Some(work.intent.plan),
-                },
-                false => With::Configured {
+                }
+            } else {
+                With::Configured {
                     plan: work.intent.plan,
-                },
+                }
             },
             copy: work.copies(),
             restore: work.intent.restore.clone().map(|backup| Restore {
@@ -249,9 +250,10 @@ impl Work {
 
     /// Returns the hooks to run. A rollback runs none, so that a broken hook cannot block it.
     pub fn hooks(&self) -> Vec<NodeName> {
-        match self.goes_back() {
-            true => Vec::new(),
-            false => self.intent.hooks.clone(),
+        if self.goes_back() {
+            Vec::new()
+        } else {
+            self.intent.hooks.clone()
         }
     }
 

@@ -71,9 +71,10 @@ impl Turn<'_> {
                 self.run_for_work(Effect::Data(DataEffect::Replay))
             }
             part if part < UNDRAINED => {
-                match self.ledger.drained && self.ledger.missing_data.is_none() {
-                    true => self.run_for_work(Effect::Undrain),
-                    false => self.next_part(),
+                if self.ledger.drained && self.ledger.missing_data.is_none() {
+                    self.run_for_work(Effect::Undrain)
+                } else {
+                    self.next_part()
                 }
             }
             _ => self.out_again(work, answer),

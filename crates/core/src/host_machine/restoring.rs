@@ -134,13 +134,14 @@ impl Turn<'_> {
         }
         // With a quorum, the restore undid an external change, so it is reported as a follow-up to
         // that change.
-        self.report(Report::Noticed(match self.is_isolated() {
-            true => Notice::ActedIsolated {
+        self.report(Report::Noticed(if self.is_isolated() {
+Notice::ActedIsolated {
                 detail: format!("while it had no quorum, this host {did}"),
-            },
-            false => Notice::ExternalChange {
+            }
+} else {
+Notice::ExternalChange {
                 detail: format!("a binary installed outside aegis-updates did not become healthy; this host {did}"),
-            },
-        }));
+            }
+}));
     }
 }

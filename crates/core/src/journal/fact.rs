@@ -109,10 +109,11 @@ facts! {
         about node => say!("{node} was armed: plans can now update it");
     /// `labels` is the node's complete new set.
     NodeLabelled { node: NodeName, labels: Vec<String> }
-        about node => match labels.is_empty() {
-            true => say!("all labels were removed from {node}"),
-            false => say!("{node} is labelled {}", labels.join(", ")),
-        };
+        about node => if labels.is_empty() {
+say!("all labels were removed from {node}")
+} else {
+say!("{node} is labelled {}", labels.join(", "))
+};
     NodeMoved { node: NodeName, address: String, peer: String }
         about node => say!("the address of {node} changed to {peer}");
     MembershipOpened { change: String }
@@ -200,10 +201,11 @@ facts! {
         #[serde(default, skip_serializing_if = "std::ops::Not::not")] other_file: bool
     } about plan => say!("plan {plan} was edited: {}", changes.join(", "));
     GateOverridden { plan: PlanId, gate: Gate, #[serde(default)] withdrawn: bool }
-        about plan => match withdrawn {
-            true => say!("plan {plan}: the override of check `{gate}` was withdrawn"),
-            false => say!("plan {plan}: check `{gate}` was overridden"),
-        };
+        about plan => if withdrawn {
+say!("plan {plan}: the override of check `{gate}` was withdrawn")
+} else {
+say!("plan {plan}: check `{gate}` was overridden")
+};
     NoReturn { plan: PlanId, node: NodeName }
         about (plan, node) => say!("plan {plan} passed its point of no return on {node}");
     RestoreOrdered { plan: PlanId, node: NodeName, backup: String }
@@ -282,10 +284,11 @@ facts! {
     } about () => say!("state snapshot {snapshot} completed: the cluster state matches on {}", names(members));
     /// Recorded for a member whose state differs, or that responded after the snapshot completed.
     SnapshotCompared { snapshot: SnapshotId, node: NodeName, same: bool }
-        about node => match same {
-            true => say!("state snapshot {snapshot}: the cluster state on {node} also matches"),
-            false => say!("state snapshot {snapshot}: the cluster state on {node} has DIVERGED"),
-        };
+        about node => if same {
+say!("state snapshot {snapshot}: the cluster state on {node} also matches")
+} else {
+say!("state snapshot {snapshot}: the cluster state on {node} has DIVERGED")
+};
     SnapshotAborted { snapshot: SnapshotId, why: String }
         about () => say!("state snapshot {snapshot} was aborted: {why}");
     AdminReplacementScheduled { old: String, new: String, epoch: u64 }

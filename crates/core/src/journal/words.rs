@@ -52,9 +52,10 @@ pub fn of_scope(
 ) -> String {
     let nodes: Vec<&str> = nodes.iter().map(NodeName::as_str).collect();
     let approvers: Vec<&str> = approvers.iter().map(String::as_str).collect();
-    let by = match approvers.is_empty() {
-        true => String::new(),
-        false => format!("; approvers: {}", approvers.join(" and ")),
+    let by = if approvers.is_empty() {
+        String::new()
+    } else {
+        format!("; approvers: {}", approvers.join(" and "))
     };
     let back = rollback.map_or_else(String::new, |rollback| format!("; {}", rollback.told()));
     format!("scope {scope}: {}{by}{back}", nodes.join(", "))
@@ -66,9 +67,10 @@ pub fn scheduled(window: Option<&Window>, cohorts: &BTreeSet<String>) -> String 
         return "releases are rolled only when an operator starts a roll".to_owned();
     };
     let cohorts: Vec<&str> = cohorts.iter().map(String::as_str).collect();
-    let also = match cohorts.is_empty() {
-        true => String::new(),
-        false => format!("; including releases for {}", cohorts.join(" and ")),
+    let also = if cohorts.is_empty() {
+        String::new()
+    } else {
+        format!("; including releases for {}", cohorts.join(" and "))
     };
     format!("new releases are rolled automatically: {window} (UTC){also}")
 }

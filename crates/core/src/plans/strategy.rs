@@ -163,9 +163,8 @@ impl Strategy {
     /// Returns the strategy with the settings that a hard fork implies. Other strategies are
     /// unchanged.
     pub fn completed(self) -> Self {
-        match self.hard_fork {
-            false => self,
-            true => Self {
+        if self.hard_fork {
+            Self {
                 max_unavailable: u32::MAX,
                 min_available: Some(0),
                 order: Order::Name,
@@ -175,7 +174,9 @@ impl Strategy {
                 on_handoff_failure: OnHandoffFailure::Proceed,
                 allow_downtime: true,
                 ..self
-            },
+            }
+        } else {
+            self
         }
     }
 
@@ -208,9 +209,10 @@ impl Strategy {
     /// remaining nodes, provided that the window is long enough for that.
     pub fn needs(&self, window: &Window, left: usize, began: bool) -> Millis {
         let all = self.takes(left, &self.deadlines);
-        match !began && all.0 <= window.length_ms() {
-            true => all,
-            false => self.takes(1, &self.deadlines),
+        if !began && all.0 <= window.length_ms() {
+            all
+        } else {
+            self.takes(1, &self.deadlines)
         }
     }
 }

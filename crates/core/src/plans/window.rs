@@ -49,9 +49,10 @@ impl Window {
     }
 
     pub fn length_ms(&self) -> u64 {
-        let minutes = match self.begins < self.ends {
-            true => self.ends - self.begins,
-            false => DAY + self.ends - self.begins,
+        let minutes = if self.begins < self.ends {
+            self.ends - self.begins
+        } else {
+            DAY + self.ends - self.begins
         };
         minutes * MINUTE_MS
     }

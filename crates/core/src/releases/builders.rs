@@ -127,12 +127,11 @@ impl Doubt {
 }
 
 fn listed(names: &BTreeSet<String>) -> String {
-    match names.is_empty() {
-        true => "no valid certificate".to_owned(),
-        false => {
-            let names: Vec<&str> = names.iter().map(String::as_str).collect();
-            format!("valid certificates only from {}", names.join(" and "))
-        }
+    if names.is_empty() {
+        "no valid certificate".to_owned()
+    } else {
+        let names: Vec<&str> = names.iter().map(String::as_str).collect();
+        format!("valid certificates only from {}", names.join(" and "))
     }
 }
 
@@ -184,12 +183,13 @@ impl Builders {
         let needed = self.needed;
         let found = by_source.into_iter().max_by_key(|(_, names)| names.len());
         let (commits, found) = found.unwrap_or_default();
-        match found.len() >= needed.get() {
-            true => Ok(Certified {
+        if found.len() >= needed.get() {
+            Ok(Certified {
                 commits,
                 builders: found,
-            }),
-            false => Err(Doubt::Missing { needed, found }),
+            })
+        } else {
+            Err(Doubt::Missing { needed, found })
         }
     }
 }

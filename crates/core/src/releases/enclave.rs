@@ -78,8 +78,9 @@ pub fn judge(
                 && attributes.any(|of_it| of_it.attribute == ATTRIBUTE && shown(of_it))
         })
     };
-    match verifiers.is_empty() || certificates.iter().any(says_so) {
-        true => Ok(()),
-        false => Err(Doubt::Unverified),
+    if verifiers.is_empty() || certificates.iter().any(says_so) {
+        Ok(())
+    } else {
+        Err(Doubt::Unverified)
     }
 }

@@ -40,11 +40,12 @@ impl<'de> Visitor<'de> for Reading {
     }
 
     fn visit_u64<E: Error>(self, number: u64) -> Result<Exact, E> {
-        match number <= EXACT_MAX {
-            true => Ok(Exact),
-            false => Err(E::custom(format!(
+        if number <= EXACT_MAX {
+            Ok(Exact)
+        } else {
+            Err(E::custom(format!(
                 "number {number} is too large to represent exactly"
-            ))),
+            )))
         }
     }
 
@@ -53,11 +54,12 @@ impl<'de> Visitor<'de> for Reading {
     }
 
     fn visit_f64<E: Error>(self, number: f64) -> Result<Exact, E> {
-        match number.abs() <= EXACT_MAX as f64 {
-            true => Ok(Exact),
-            false => Err(E::custom(format!(
+        if number.abs() <= EXACT_MAX as f64 {
+            Ok(Exact)
+        } else {
+            Err(E::custom(format!(
                 "number {number} is too large to represent exactly"
-            ))),
+            )))
         }
     }
 

@@ -89,9 +89,10 @@ impl Manifest {
         critical.extend(known.cloned());
         critical.sort();
         critical.dedup();
-        let certificates = match self.certificates.is_empty() {
-            true => before.certificates.clone(),
-            false => self.certificates,
+        let certificates = if self.certificates.is_empty() {
+            before.certificates.clone()
+        } else {
+            self.certificates
         };
         Self {
             provenance: self.provenance.or_else(|| before.provenance.clone()),

@@ -97,15 +97,14 @@ pub fn apply(state: &mut State, position: Position, submission: &Submission) -> 
             Known::New { keep } => kept = keep.then_some(request),
         }
     }
-    let silence = match awaited && state.head.term.opened {
+    let silence = if awaited && state.head.term.opened {
         // Ticks were due, but the leader had applied nothing for `elapsed_ms` when it created this
         // entry. It may have been frozen with the other members, and could lose its term before its
         // next tick reports the outage.
-        true => {
-            let what = state.stored_text().leader_stalled();
-            judge_gap(state, &mut context, *elapsed_ms, &what)
-        }
-        false => Ok(()),
+        let what = state.stored_text().leader_stalled();
+        judge_gap(state, &mut context, *elapsed_ms, &what)
+    } else {
+        Ok(())
     };
     let result = silence
         .and_then(|()| check_token(state, actor))

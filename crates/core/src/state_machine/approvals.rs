@@ -101,14 +101,15 @@ pub fn check(state: &State, plan: &Plan) -> Result<(), Refusal> {
     let (needed, missing) = (needed_for(state, plan), missing(state, plan));
     let by = given(state, plan);
     let by: Vec<String> = by.map(|approval| approval.by.clone()).collect();
-    match by.len() >= needed && missing.is_empty() {
-        true => Ok(()),
-        false => Err(Refusal::NotApproved {
+    if by.len() >= needed && missing.is_empty() {
+        Ok(())
+    } else {
+        Err(Refusal::NotApproved {
             plan: plan.id,
             needed,
             by,
             missing,
-        }),
+        })
     }
 }
 

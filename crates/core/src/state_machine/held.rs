@@ -17,9 +17,10 @@ use crate::plans::progress::{Progress, Status};
 /// Returns an error if a hold or the plan's window blocks the plan. Rollbacks are exempt, so that
 /// recovery is never delayed.
 pub fn told_to_wait(state: &State, plan: &Plan) -> Result<(), BlockedGate> {
-    match plan.leads_back() {
-        true => Ok(()),
-        false => hold(state).and_then(|()| window(state, plan)),
+    if plan.leads_back() {
+        Ok(())
+    } else {
+        hold(state).and_then(|()| window(state, plan))
     }
 }
 
@@ -71,9 +72,10 @@ pub fn hold(state: &State) -> Result<(), BlockedGate> {
     let left = hold.until_wall_ms.saturating_sub(state.head.clock.wall_ms);
     let (left, why, by) = (told(left), &hold.reason, who(by));
     let others: Vec<&str> = others.iter().map(|(by, _)| who(by)).collect();
-    let also = match others.is_empty() {
-        true => String::new(),
-        false => format!(" (also held by {})", few(&others)),
+    let also = if others.is_empty() {
+        String::new()
+    } else {
+        format!(" (also held by {})", few(&others))
     };
     let detail = format!("rolls are held by {by} for another {left}: {why}{also}");
     Err(BlockedGate::new(Gate::Hold, detail))

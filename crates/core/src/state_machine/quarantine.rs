@@ -23,9 +23,10 @@ pub fn check(state: &State, release: &Release) -> Result<(), Refusal> {
         return Ok(());
     };
     let (version, why) = (release.version.to_string(), known.to_string());
-    Err(match known.is_revoked() {
-        true => Refusal::Revoked { version, why },
-        false => Refusal::Quarantined { version, why },
+    Err(if known.is_revoked() {
+        Refusal::Revoked { version, why }
+    } else {
+        Refusal::Quarantined { version, why }
     })
 }
 

@@ -389,16 +389,18 @@ fn listed(all: &[impl ToString]) -> String {
 
 /// Formats the scope approvers whose approval is still missing.
 fn besides(names: &[String]) -> String {
-    match names.is_empty() {
-        true => String::new(),
-        false => format!("; missing: {}", names.join(", ")),
+    if names.is_empty() {
+        String::new()
+    } else {
+        format!("; missing: {}", names.join(", "))
     }
 }
 
 fn of_whom(names: &[String]) -> String {
-    match names.is_empty() {
-        true => "none".to_owned(),
-        false => format!("{} from {}", names.len(), names.join(", ")),
+    if names.is_empty() {
+        "none".to_owned()
+    } else {
+        format!("{} from {}", names.len(), names.join(", "))
     }
 }
 

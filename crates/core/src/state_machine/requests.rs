@@ -30,9 +30,10 @@ pub fn look_up(state: &mut State, actor: &Principal, request: &RequestKey, class
     let known = state.requests.get(&(actor.clone(), request.key.clone()));
     if let Some(known) = known {
         let key = request.key.clone();
-        return Known::Answered(match known.key.body == request.body {
-            true => Ok(known.reply.clone()),
-            false => Err(Refusal::KeyReused { key }),
+        return Known::Answered(if known.key.body == request.body {
+            Ok(known.reply.clone())
+        } else {
+            Err(Refusal::KeyReused { key })
         });
     }
     let own = state.requests.keys().filter(|(by, _)| by == actor).count();

@@ -40,9 +40,10 @@ pub fn targets(
             }
         }
     }
-    match blocked.is_empty() {
-        true => Ok(targets),
-        false => Err(Refusal::NotReady { blocked }),
+    if blocked.is_empty() {
+        Ok(targets)
+    } else {
+        Err(Refusal::NotReady { blocked })
     }
 }
 

@@ -35,10 +35,11 @@ macro_rules! messages {
     ($($visibility:vis $name:ident($($argument:ident),*) { v1: $v1:literal, v2: $v2:literal, })*) => {
         impl StoredText {
             $($visibility fn $name(self, $($argument: impl Display),*) -> String {
-                match self.0 >= Cluster::SECOND {
-                    false => format_args!($v1).to_string(),
-                    true => format_args!($v2).to_string(),
-                }
+                if self.0 >= Cluster::SECOND {
+format_args!($v2).to_string()
+} else {
+format_args!($v1).to_string()
+}
             })*
         }
     };

@@ -30,8 +30,9 @@ pub enum Error {
 }
 
 fn silence(source: &reqwest::Error) -> String {
-    match source.is_timeout() {
-        true => "timed out".to_owned(),
-        false => format!("is unreachable: {}", cause(source)),
+    if source.is_timeout() {
+        "timed out".to_owned()
+    } else {
+        format!("is unreachable: {}", cause(source))
     }
 }

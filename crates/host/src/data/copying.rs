@@ -91,15 +91,14 @@ async fn complete(entries: &[PathBuf], to: &Path, lock: &ExecutorLock) -> Result
     let child = session::spawn(&mut command).await.map_err(failed)?;
     lock.note_acting(child.id()).await?;
     let output = child.wait_with_output().await.map_err(failed)?;
-    match output.status.success() {
-        true => Ok(()),
-        false => {
-            let said = String::from_utf8_lossy(&output.stderr);
-            let first = said
-                .lines()
-                .next()
-                .unwrap_or("`cp` failed without an error message");
-            Err(Trouble::Copy(first.to_owned()))
-        }
+    if output.status.success() {
+        Ok(())
+    } else {
+        let said = String::from_utf8_lossy(&output.stderr);
+        let first = said
+            .lines()
+            .next()
+            .unwrap_or("`cp` failed without an error message");
+        Err(Trouble::Copy(first.to_owned()))
     }
 }

@@ -35,13 +35,14 @@ impl Executor {
                 "archive {archive} does not match the signed archive"
             ));
         }
-        match self.writes_into_it().await {
-            true => Err(
+        if self.writes_into_it().await {
+            Err(
                 "the database's working directory is inside the release directory, so an update would leave its files \
                  behind; start it in another directory, for example with `WorkingDirectory=` in its unit"
                     .to_owned(),
-            ),
-            false => Ok(Some(archive)),
+            )
+        } else {
+            Ok(Some(archive))
         }
     }
 

@@ -181,9 +181,10 @@ impl fmt::Display for Opt {
         let name = self.0[0].split('=').next().unwrap_or_default();
         let lower = name.to_ascii_lowercase();
         let is_secret = lower.starts_with('-') && SECRET.iter().any(|word| lower.contains(word));
-        match is_secret {
-            true => write!(f, "`{name} (hidden)`"),
-            false => write!(f, "`{}`", self.0.join(" ")),
+        if is_secret {
+            write!(f, "`{name} (hidden)`")
+        } else {
+            write!(f, "`{}`", self.0.join(" "))
         }
     }
 }

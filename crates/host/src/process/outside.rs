@@ -249,9 +249,10 @@ impl ProcessManager for Outside {
         Box::pin(async move {
             let Some(life) = self.find().await? else {
                 // The manager may be about to restart the database.
-                return match stays_down {
-                    true => self.unit.stop().await,
-                    false => Ok(()),
+                return if stays_down {
+                    self.unit.stop().await
+                } else {
+                    Ok(())
                 };
             };
             self.end(life, stays_down).await?;

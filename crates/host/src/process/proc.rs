@@ -256,9 +256,10 @@ pub fn connections(port: u16, own: u32) -> io::Result<usize> {
     let served: Vec<(&End, &End)> = served.map(|end| (&end.local, &end.remote)).collect();
     let on_this_host = served.iter().filter_map(|ends| clients.get(ends).copied());
     let on_this_host: Vec<u64> = on_this_host.collect();
-    let ours = match on_this_host.is_empty() {
-        true => 0,
-        false => held(own, &on_this_host),
+    let ours = if on_this_host.is_empty() {
+        0
+    } else {
+        held(own, &on_this_host)
     };
     Ok(served.len() - ours)
 }
@@ -396,9 +397,10 @@ mod tests {
         let (there, found) = (is_there(), processes().unwrap().contains(&pid));
         child.kill().unwrap();
         child.wait().unwrap();
-        match there {
-            true => assert!(found),
-            false => println!("skipped: requires permission to create a mount namespace"),
+        if there {
+            assert!(found)
+        } else {
+            println!("skipped: requires permission to create a mount namespace")
         }
     }
 

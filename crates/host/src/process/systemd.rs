@@ -24,9 +24,10 @@ pub struct Systemd {
 impl Systemd {
     /// Takes a unit name such as `aegis.service`. The suffix is optional.
     pub fn new(unit: &str) -> Self {
-        let unit = match unit.contains('.') {
-            true => unit.to_owned(),
-            false => format!("{unit}.service"),
+        let unit = if unit.contains('.') {
+            unit.to_owned()
+        } else {
+            format!("{unit}.service")
         };
         Self { unit }
     }

@@ -92,12 +92,13 @@ impl Protector {
                 }
             }
         }
-        match losses.is_empty() {
-            true => Ok(notes),
-            false => Err(lasting(format!(
+        if losses.is_empty() {
+            Ok(notes)
+        } else {
+            Err(lasting(format!(
                 "data is missing after the restart ({})",
                 verdict::list(&losses)
-            ))),
+            )))
         }
     }
 }

@@ -92,11 +92,12 @@ impl Save {
             fs::metadata(copy.join(ID_FILE)).map_err(at("find the copy", copy))?;
             let (saved, live) = (copy.join(name), self.data_dir.join(name));
             // A directory may be a mount point or a link to another disk, so only its content goes.
-            match live.is_dir() {
-                true => files::entries(&live)?
+            if live.is_dir() {
+                files::entries(&live)?
                     .iter()
-                    .try_for_each(|entry| remove(entry))?,
-                false => remove(&live)?,
+                    .try_for_each(|entry| remove(entry))?
+            } else {
+                remove(&live)?
             }
             copy_tree(&saved, &live, 0, &mut Vec::new())?;
             sync_file_system(if live.exists() { &live } else { &self.data_dir })?;

@@ -208,13 +208,14 @@ pub async fn execute(
             to_json(save.run())
         }
     };
-    match path.exists() {
-        true => json_file::write(
+    if path.exists() {
+        json_file::write(
             &path.with_extension("result"),
             &Document { content: result },
         )
-        .map_err(describe),
-        false => Ok(()),
+        .map_err(describe)
+    } else {
+        Ok(())
     }
 }
 

@@ -237,11 +237,12 @@ impl Protector {
     }
 
     fn without_data_dir(&self, live: &Baseline) -> Result<Vec<Loss>, String> {
-        match self.adapter.is_in_memory_without_data_dir() {
-            true => Ok(live.inventory.losses(&Inventory::default())),
-            false => Err(format!(
+        if self.adapter.is_in_memory_without_data_dir() {
+            Ok(live.inventory.losses(&Inventory::default()))
+        } else {
+            Err(format!(
                 "the rehearsal needs `database.data_dir` in this host's configuration. {SKIP_ADVICE}"
-            )),
+            ))
         }
     }
 

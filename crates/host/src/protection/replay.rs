@@ -137,9 +137,10 @@ impl Protector {
             self.may_hold_writes.store(true, Ordering::Relaxed);
             let control = self.control();
             control.renew_lease()?;
-            match control.was_interrupted() {
-                true => self.helper.spawn(Job::Listen(hold.listener)).await,
-                false => Ok(()),
+            if control.was_interrupted() {
+                self.helper.spawn(Job::Listen(hold.listener)).await
+            } else {
+                Ok(())
             }
         };
         if let Err(why) = tended.await {

@@ -54,9 +54,10 @@ impl Protector {
         if has_leftover && !follows_failure {
             self.update(|state| state.restart = None).await?;
         }
-        let live = match follows_failure {
-            true => None,
-            false => self.observe().await?,
+        let live = if follows_failure {
+            None
+        } else {
+            self.observe().await?
         };
         let is_live = live.is_some();
         let is_exact = is_live
@@ -188,9 +189,10 @@ impl Protector {
         }
         let is_recovery = restart.task.policy.recovery;
         restart.is_started = true;
-        let prepared = match restart.files_done || is_running {
-            true => self.update(|state| state.restart = Some(restart)).await,
-            false => self.copy_and_restore(restart).await,
+        let prepared = if restart.files_done || is_running {
+            self.update(|state| state.restart = Some(restart)).await
+        } else {
+            self.copy_and_restore(restart).await
         };
         match prepared {
             Err(why) if is_recovery => {

@@ -120,9 +120,12 @@ pub async fn run(trial: &Trial, job: &Path, adapter: &Adapter) -> Result<TrialRe
             available >> 20
         ));
     }
-    let count = async || match saved.is_none() && adapter.health().await.healthy {
-        true => adapter.inventory().await,
-        false => Inventory::default(),
+    let count = async || {
+        if saved.is_none() && adapter.health().await.healthy {
+            adapter.inventory().await
+        } else {
+            Inventory::default()
+        }
     };
     let before = count().await;
     let (_, changing) = copies::copy_to_scratch(source, &trial.data_dir)?;
@@ -371,9 +374,10 @@ fn with_log(why: String, path: &Path) -> String {
         .filter(|line| !line.trim().is_empty())
         .map(printable)
         .collect();
-    match lines.is_empty() {
-        true => why,
-        false => format!("{why}; its last log lines: {}", lines.join(" | ")),
+    if lines.is_empty() {
+        why
+    } else {
+        format!("{why}; its last log lines: {}", lines.join(" | "))
     }
 }
 

@@ -161,12 +161,11 @@ impl Keeper {
             }
             Request::Renew => {
                 let stops = |database: &Database| database.stopping;
-                let outcome = match self.database.as_ref().is_some_and(stops) {
-                    true => Outcome::StillStopping,
-                    false => {
-                        self.newer = files::off_runtime(renewal::installed_since).await;
-                        Outcome::Done
-                    }
+                let outcome = if self.database.as_ref().is_some_and(stops) {
+                    Outcome::StillStopping
+                } else {
+                    self.newer = files::off_runtime(renewal::installed_since).await;
+                    Outcome::Done
                 };
                 self.answer(reply, outcome);
             }

@@ -80,12 +80,13 @@ pub async fn run(settings: Settings, read: Read) -> Result<(), Error> {
         .await
         .map_err(Error::Io)?;
     let kept = async {
-        match foreground {
-            true => keeper.run(inbox, told).await,
-            false => tokio::select! {
+        if foreground {
+            keeper.run(inbox, told).await
+        } else {
+            tokio::select! {
                 newer = keeper.run(inbox, pending()) => newer,
                 () = told => None,
-            },
+            }
         }
     };
     let newer = tokio::select! {

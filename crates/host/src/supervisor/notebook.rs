@@ -65,9 +65,10 @@ async fn keep(path: PathBuf, mut todo: watch::Receiver<(u64, Note)>, tried: watc
             _ => {}
         }
         failed = written.is_err();
-        let next = match failed {
-            true => timeout(RETRY, todo.changed()).await.unwrap_or(Ok(())),
-            false => todo.changed().await,
+        let next = if failed {
+            timeout(RETRY, todo.changed()).await.unwrap_or(Ok(()))
+        } else {
+            todo.changed().await
         };
         if next.is_err() {
             return;

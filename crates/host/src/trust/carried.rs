@@ -133,11 +133,12 @@ fn text(bytes: &mut dyn Read) -> io::Result<String> {
     let mut text = String::new();
     let most = METADATA_SIZE_MAX as u64;
     bytes.take(most + 1).read_to_string(&mut text)?;
-    match text.len() > METADATA_SIZE_MAX {
-        true => Err(io::Error::other(
+    if text.len() > METADATA_SIZE_MAX {
+        Err(io::Error::other(
             "the repository metadata exceeds the cluster's size limit",
-        )),
-        false => Ok(text),
+        ))
+    } else {
+        Ok(text)
     }
 }
 

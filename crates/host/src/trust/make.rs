@@ -292,12 +292,13 @@ impl Workshop {
         let found: Vec<_> = found
             .map(|(name, target)| (name.clone(), target.clone()))
             .collect();
-        match found.is_empty() {
-            true => Err(format!(
+        if found.is_empty() {
+            Err(format!(
                 "{} has no release {version}",
                 self.directory.display()
-            )),
-            false => Ok(found),
+            ))
+        } else {
+            Ok(found)
         }
     }
 

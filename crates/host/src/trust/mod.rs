@@ -146,12 +146,13 @@ impl Keyring {
             })?;
         listed.may_run()?;
         running.map_or(Ok(()), |running| listed.may_follow(running))?;
-        match version::same(&listed.manifest.version.to_string(), &binary.version) {
-            true => Ok(Some(listed.clone())),
-            false => Err(Error::OtherVersion {
+        if version::same(&listed.manifest.version.to_string(), &binary.version) {
+            Ok(Some(listed.clone()))
+        } else {
+            Err(Error::OtherVersion {
                 signed: listed.manifest.version.clone(),
                 asked: binary.version.clone(),
-            }),
+            })
         }
     }
 
@@ -207,11 +208,12 @@ impl Keyring {
             return Ok(None);
         };
         let needed = self.builders_needed.unwrap_or(all);
-        match needed <= all {
-            true => Ok(Some(Builders { keys, needed })),
-            false => Err(Error::Builders(format!(
+        if needed <= all {
+            Ok(Some(Builders { keys, needed }))
+        } else {
+            Err(Error::Builders(format!(
                 "`origins.builders_needed` is {needed}, but the number of distinct keys is {all}"
-            ))),
+            )))
         }
     }
 

@@ -310,9 +310,10 @@ impl Read {
         };
         let newer = self.find(&by);
         let is_too_old = |running| newer.is_some_and(|newer| newer.may_follow(running).is_err());
-        match running.any(is_too_old) {
-            true => Ok(()),
-            false => Err(Error::Superseded { version, by }),
+        if running.any(is_too_old) {
+            Ok(())
+        } else {
+            Err(Error::Superseded { version, by })
         }
     }
 

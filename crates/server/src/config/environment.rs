@@ -144,11 +144,10 @@ impl Reader {
             .is_some_and(|first| first.is_ascii_alphabetic() || first == '_');
         if !begins || !letters.all(|letter| letter.is_ascii_alphanumeric() || letter == '_') {
             let exported = name.starts_with("export ");
-            let why = match exported {
-                true => "systemd ignores lines that start with `export`; use NAME=value".to_owned(),
-                false => {
-                    format!("`{name}` is not a valid variable name, so systemd would ignore it")
-                }
+            let why = if exported {
+                "systemd ignores lines that start with `export`; use NAME=value".to_owned()
+            } else {
+                format!("`{name}` is not a valid variable name, so systemd would ignore it")
             };
             return Err(self.refused(&why));
         }

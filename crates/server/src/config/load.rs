@@ -114,9 +114,10 @@ fn keys(path: &str) -> Vec<String> {
         rest = below;
     }
     let is_free = keys == FREE_NAMES;
-    keys.push(match is_free {
-        true => rest.to_owned(),
-        false => rest.to_ascii_lowercase(),
+    keys.push(if is_free {
+        rest.to_owned()
+    } else {
+        rest.to_ascii_lowercase()
     });
     keys
 }

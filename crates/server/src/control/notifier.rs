@@ -242,9 +242,10 @@ impl Notify {
         // The URL can contain a secret, so it is removed from errors.
         let answer = request.body(body.to_owned()).send().await;
         let answer = answer.map_err(|error| cause(&error.without_url()))?;
-        match answer.status().is_success() {
-            true => Ok(()),
-            false => Err(format!("the webhook returned {}", answer.status())),
+        if answer.status().is_success() {
+            Ok(())
+        } else {
+            Err(format!("the webhook returned {}", answer.status()))
         }
     }
 }

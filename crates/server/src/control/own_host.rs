@@ -42,9 +42,12 @@ impl Link for OwnHost {
         let intent = node.intent.as_ref();
         let plan = intent.and_then(|intent| state.plans.get(&intent.plan));
         // Run time stands still without commits, so an isolated host uses its own wall clock.
-        let is_over = |until: Until| match self.contact_age() < ISOLATED_AFTER.as_duration() {
-            true => until.run_ms <= state.run_ms(),
-            false => until.wall_ms <= Service::wall_ms(&*self.member_service),
+        let is_over = |until: Until| {
+            if self.contact_age() < ISOLATED_AFTER.as_duration() {
+                until.run_ms <= state.run_ms()
+            } else {
+                until.wall_ms <= Service::wall_ms(&*self.member_service)
+            }
         };
         let until = plan.and_then(|plan| plan.until);
         Some(Applied::of(node, plan, until.is_some_and(is_over)))

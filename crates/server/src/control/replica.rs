@@ -212,12 +212,13 @@ impl Replica {
     /// that cannot decode it.
     fn is_known_everywhere(&self, command: &Command) -> Result<(), WriteError> {
         let (asked, current) = (command.since(), self.state().head.version);
-        match asked > current {
-            true => Err(WriteError::Refused(Refusal::ClusterVersion {
+        if asked > current {
+            Err(WriteError::Refused(Refusal::ClusterVersion {
                 asked,
                 current,
-            })),
-            false => Ok(()),
+            }))
+        } else {
+            Ok(())
         }
     }
 
@@ -251,9 +252,10 @@ impl Replica {
             tracing::error!(%error, "failed to encode a command");
             WriteError::NotWritten(Unavailable::NoLeader)
         })?;
-        let payload = match opening {
-            true => Payload::opening(bytes),
-            false => Payload::new(bytes),
+        let payload = if opening {
+            Payload::opening(bytes)
+        } else {
+            Payload::new(bytes)
         };
         let within = deadline.saturating_duration_since(Instant::now());
         let proposed: Result<_, WriteError> =
@@ -323,15 +325,14 @@ impl Replica {
         };
         let wrong = wall_ms.abs_diff(own_ms) > CLOCK_SKEW_MAX.0;
         if wrong != self.0.clock_is_wrong.swap(wrong, Ordering::Relaxed) {
-            match wrong {
-                true => tracing::warn!(
+            if wrong {
+                tracing::warn!(
                     own_ms,
                     wall_ms,
                     "this host's clock differs from the majority of the members"
-                ),
-                false => tracing::info!(
-                    "this host's clock agrees with the majority of the members again"
-                ),
+                )
+            } else {
+                tracing::info!("this host's clock agrees with the majority of the members again")
             }
         }
         wall_ms

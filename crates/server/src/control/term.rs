@@ -130,9 +130,10 @@ async fn one_tick(replica: &Replica, previous: Took, due_ms: u64) -> Took {
     if !replica.state().waits_for_run() && !is_dated {
         return Took { term, ms: 0 };
     }
-    let (told_ms, due_ms) = match previous.term == term {
-        true => (previous.ms, due_ms),
-        false => (0, boot_ms(replica)),
+    let (told_ms, due_ms) = if previous.term == term {
+        (previous.ms, due_ms)
+    } else {
+        (0, boot_ms(replica))
     };
     let late_ms = || boot_ms(replica).saturating_sub(due_ms);
     let mut leaving = replica.member().watch();

@@ -169,13 +169,12 @@ async fn silent_manager(config: &Config, path: &Path) -> Option<String> {
                 Some(Manager::Pm2) => ("pm2 start", "pm2 logs"),
                 _ => return Some("the database is not running".to_owned()),
             };
-            Some(match manager.managed().await.is_held {
-                true => format!(
+            Some(if manager.managed().await.is_held {
+                format!(
                     "the database was stopped outside aegis-updates. Start it with `{start} {unit}`"
-                ),
-                false => {
-                    format!("the database is not running. Run `{log} {unit}` to find the cause")
-                }
+                )
+            } else {
+                format!("the database is not running. Run `{log} {unit}` to find the cause")
             })
         }
     }
@@ -206,9 +205,10 @@ async fn leaderless(config: &Config) -> Option<String> {
 /// Returns the label of the member address check.
 fn who_reaches(config: &Config) -> String {
     let members = config.listen.members_address();
-    match host_is_local(&members) {
-        true => format!("member address {members} (single-host cluster only)"),
-        false => "member address".to_owned(),
+    if host_is_local(&members) {
+        format!("member address {members} (single-host cluster only)")
+    } else {
+        "member address".to_owned()
     }
 }
 

@@ -240,14 +240,15 @@ async fn ask_cluster(
     let answer = ask_to_join(&ticket.peer, fingerprint, request, JOIN_TIMEOUT);
     let answer = answer.await.map_err(|error| {
         let peer = &ticket.peer;
-        Error::Unreachable(match host_is_local(peer) {
-            true => format!(
+        Error::Unreachable(if host_is_local(peer) {
+format!(
                 "{error}. The join token points to {peer}, which is a loopback address. On the host that \
                  created the token, set listen.members to an address that other hosts can reach, \
                  restart the daemon and create a new token"
-            ),
-            false => error.to_string(),
-        })
+            )
+} else {
+error.to_string()
+})
     })?;
     if answer.status() != StatusCode::OK {
         let text = String::from_utf8_lossy(answer.body()).into_owned();

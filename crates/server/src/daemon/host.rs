@@ -314,11 +314,12 @@ pub fn problems(config: &Config) -> Vec<String> {
 pub fn host_and_port(address: &str) -> Result<&str, Error> {
     let rest = address.split_once("://").map_or(address, |(_, rest)| rest);
     let authority = rest.split('/').next().unwrap_or(rest);
-    match authority.contains(':') {
-        true => Ok(authority),
-        false => Err(Error::Address {
+    if authority.contains(':') {
+        Ok(authority)
+    } else {
+        Err(Error::Address {
             address: address.to_owned(),
-        }),
+        })
     }
 }
 

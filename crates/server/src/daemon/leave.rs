@@ -37,9 +37,10 @@ pub async fn leave(config: &Config) -> Result<Vec<String>, String> {
     let replaced = install.replaced();
     marker::release(replaced, &identity.cluster).map_err(|error| error.to_string())?;
     for gone in [&places.data_dir, &config.node.control_socket] {
-        let removed = match gone.is_dir() {
-            true => fs::remove_dir_all(gone),
-            false => fs::remove_file(gone),
+        let removed = if gone.is_dir() {
+            fs::remove_dir_all(gone)
+        } else {
+            fs::remove_file(gone)
         };
         match removed {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {

@@ -183,9 +183,10 @@ impl LocalHost for Host {
     fn piece(&self, sha256: Digest, offset: u64) -> BoxFuture<'_, Option<Piece>> {
         let places = [&*self.places.artifacts, &*self.places.backups];
         Box::pin(async move {
-            match self.shares() {
-                true => piece(places, sha256, offset).await,
-                false => None,
+            if self.shares() {
+                piece(places, sha256, offset).await
+            } else {
+                None
             }
         })
     }

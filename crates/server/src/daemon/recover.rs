@@ -111,9 +111,10 @@ impl Survivor {
         };
         let there = nodes.filter(|node| listens(&node.peer_addr));
         let there: Vec<String> = there.map(|node| node.name.clone()).collect();
-        match (there.len() + 1) * 2 > voters.len() && !there.is_empty() {
-            true => there,
-            false => Vec::new(),
+        if (there.len() + 1) * 2 > voters.len() && !there.is_empty() {
+            there
+        } else {
+            Vec::new()
         }
     }
 

@@ -88,12 +88,13 @@ pub async fn serve(config: Config, options: Options) -> Result<(), Error> {
     let listeners = Listeners::bind(&config).await?;
     // Use the ledger's last readiness until the first probe, so that a daemon restart does not
     // affect the load balancer.
-    let switch = match ledger_then.ready {
-        true => Switch::new(State::Ready, "the node was ready before the daemon started"),
-        false => Switch::new(
+    let switch = if ledger_then.ready {
+        Switch::new(State::Ready, "the node was ready before the daemon started")
+    } else {
+        Switch::new(
             State::Drained,
             "the node was drained before the daemon started",
-        ),
+        )
     };
 
     let (fatal, mut died) = fatal();
@@ -241,9 +242,10 @@ async fn start_member(
     slot: &Slot,
 ) -> Result<(Consensus, Member, Arc<Published>), Error> {
     let owner = identity.store();
-    let presence = match identity.established {
-        true => Presence::MustExist,
-        false => Presence::MayBeNew,
+    let presence = if identity.established {
+        Presence::MustExist
+    } else {
+        Presence::MayBeNew
     };
     let (machine, published) = Machine::new(fatal.clone());
     let known = published.clone();

@@ -194,9 +194,10 @@ impl Query {
         for (name, value) in url::form_urlencoded::parse(text.as_bytes()) {
             if !route.query.iter().any(|(known, _)| *known == name) {
                 let known: Vec<_> = route.query.iter().map(|(known, _)| *known).collect();
-                let may = match known.is_empty() {
-                    true => "remove it; this route accepts no query parameters".to_owned(),
-                    false => format!("this route accepts: {}", known.join(", ")),
+                let may = if known.is_empty() {
+                    "remove it; this route accepts no query parameters".to_owned()
+                } else {
+                    format!("this route accepts: {}", known.join(", "))
                 };
                 let what = format!("unknown query parameter `{name}`");
                 return Err(Kind::UnknownParameter.problem(what).help(may));

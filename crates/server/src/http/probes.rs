@@ -90,9 +90,10 @@ impl Probes {
         let until = self.certificate.as_ref();
         let until = until.and_then(|certificate| certificate.expiry());
         let seen = metrics::Seen {
-            waits: match leads {
-                true => core.explain().await.unwrap_or_default(),
-                false => Vec::new(),
+            waits: if leads {
+                core.explain().await.unwrap_or_default()
+            } else {
+                Vec::new()
             },
             node: identity.node,
             host: core.own_host(),

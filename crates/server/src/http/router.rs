@@ -125,9 +125,10 @@ async fn answer(api: Arc<Api>, route: &Route, request: Request) -> Answer {
         .iter()
         .map(|(name, value)| (name.to_owned(), value.to_owned()))
         .collect();
-    let reason = match route.is_write() {
-        true => call::reason(&parts.headers)?,
-        false => None,
+    let reason = if route.is_write() {
+        call::reason(&parts.headers)?
+    } else {
+        None
     };
     let call = Call {
         api,

@@ -226,9 +226,10 @@ impl Service for Core {
     }
 
     fn published_digest(&self, url: String) -> BoxFuture<'_, Result<Digest, String>> {
-        let published = match url.contains("unsigned") {
-            true => Err(format!("no digest of {url}")),
-            false => Ok(Digest::of(url.as_bytes())),
+        let published = if url.contains("unsigned") {
+            Err(format!("no digest of {url}"))
+        } else {
+            Ok(Digest::of(url.as_bytes()))
         };
         ready(published).boxed()
     }

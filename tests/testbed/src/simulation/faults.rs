@@ -220,9 +220,10 @@ impl World {
         if self.member(id).is_awake() {
             // Deferred events are rescheduled for the thaw, so it must not be later than the end of
             // the fault phase, when all faults end together.
-            let until_ms = match self.faulty() {
-                true => until_ms.min(self.setting.faults_end_ms),
-                false => until_ms,
+            let until_ms = if self.faulty() {
+                until_ms.min(self.setting.faults_end_ms)
+            } else {
+                until_ms
             };
             self.member_mut(id).daemon = Daemon::Frozen { until_ms };
             self.at_time(until_ms, Event::Thaw(id));

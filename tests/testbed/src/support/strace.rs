@@ -56,18 +56,17 @@ impl Strace {
             }
             child.try_wait().unwrap().map(|_| false)
         });
-        match attached.await {
-            true => Some(Self {
+        if attached.await {
+            Some(Self {
                 child,
                 log: log.to_owned(),
-            }),
-            false => {
-                println!(
-                    "skipped: needs leave to trace: {}",
-                    fs::read_to_string(&words).unwrap()
-                );
-                None
-            }
+            })
+        } else {
+            println!(
+                "skipped: needs leave to trace: {}",
+                fs::read_to_string(&words).unwrap()
+            );
+            None
         }
     }
 

@@ -271,9 +271,10 @@ async fn import(session: &Session, copy: PathBuf) -> Result<(), Failure> {
     let known: Releases = session.client.get("/releases").await?;
     let newest = known.releases.first();
     let newest = newest.map_or("none", |release| release.version.as_str());
-    match changed {
-        true => note!("imported the metadata; the newest signed release is {newest}"),
-        false => note!("this copy has no new metadata; the newest signed release is {newest}"),
+    if changed {
+        note!("imported the metadata; the newest signed release is {newest}")
+    } else {
+        note!("this copy has no new metadata; the newest signed release is {newest}")
     }
     let can_be_rolled = |release: &&Release| {
         release.platform == platform() && release.not_for_us.is_none() && release.runs_on.is_empty()

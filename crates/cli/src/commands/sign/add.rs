@@ -116,12 +116,13 @@ pub fn is_program(file: &Path) -> Result<(), String> {
     let opened = File::open(file).map_err(unread)?;
     let mut start = [0; MAGIC.len()];
     let read = opened.read_at(&mut start, 0).map_err(unread)?;
-    match start[..read] == MAGIC || archive::is_one(&opened) {
-        true => Ok(()),
-        false => Err(format!(
+    if start[..read] == MAGIC || archive::is_one(&opened) {
+        Ok(())
+    } else {
+        Err(format!(
             "{} is neither an ELF binary nor a supported archive, so hosts cannot run it",
             file.display()
-        )),
+        ))
     }
 }
 

@@ -52,12 +52,13 @@ fn stops(summary: &Summary) -> Vec<String> {
     };
     let plans = std::iter::once(&progress.plan).chain(&summary.beside);
     let stop = plans.map(|plan| format!("    to cancel {plan}:  aegis-updates plan cancel {plan}"));
-    let stop = match summary.beside.is_empty() {
-        true => vec![format!(
+    let stop = if summary.beside.is_empty() {
+        vec![format!(
             "    to cancel:  aegis-updates plan cancel {}",
             progress.plan
-        )],
-        false => stop.collect(),
+        )]
+    } else {
+        stop.collect()
     };
     [vec![String::new()], stop].concat()
 }
@@ -162,9 +163,10 @@ fn told_of(summary: &Summary, waits: &[&Wait]) -> Vec<String> {
             continue;
         }
         lines.push(String::new());
-        match number == 0 && summary.verdict == Verdict::Attention {
-            true => lines.extend(helps(&wait.help)),
-            false => lines.extend(sentence(wait)),
+        if number == 0 && summary.verdict == Verdict::Attention {
+            lines.extend(helps(&wait.help))
+        } else {
+            lines.extend(sentence(wait))
         }
     }
     for said in alike.values().filter(|said| said.len() > ALIKE_MAX) {
@@ -265,12 +267,13 @@ fn newest(update: &NewestUpdate, is_quiet: bool) -> Vec<String> {
 /// Returns the command that lifts the quarantine, if the update's release is quarantined.
 pub fn let_in(update: &NewestUpdate) -> Vec<String> {
     let to = &update.to;
-    match update.in_quarantine {
-        true => vec![
+    if update.in_quarantine {
+        vec![
             format!("{to} is quarantined. To allow it to be rolled again, run:"),
             format!("    aegis-updates release unquarantine {to} --reason TEXT"),
-        ],
-        false => Vec::new(),
+        ]
+    } else {
+        Vec::new()
     }
 }
 
@@ -331,9 +334,10 @@ pub fn sentence(wait: &Wait) -> Vec<String> {
         .subject
         .as_ref()
         .is_some_and(|name| wait.detail.starts_with(name));
-    let mut text = match named {
-        true => wait.detail.clone(),
-        false => capital(&wait.detail),
+    let mut text = if named {
+        wait.detail.clone()
+    } else {
+        capital(&wait.detail)
     };
     if let Some(for_ms) = wait.for_ms.filter(|for_ms| *for_ms >= 1_000) {
         text.push_str(&format!(" (for {})", told(for_ms)));
@@ -365,9 +369,10 @@ fn helps(help: &[Help]) -> Vec<String> {
         .all(|help| 4 + width + 2 + help.command.len() <= WIDTH);
     let line = |help: &Help| {
         let when = format!("{}:", help.when);
-        match fits {
-            true => vec![format!("    {when:width$}  {}", help.command)],
-            false => vec![format!("    {when}"), format!("        {}", help.command)],
+        if fits {
+            vec![format!("    {when:width$}  {}", help.command)]
+        } else {
+            vec![format!("    {when}"), format!("        {}", help.command)]
         }
     };
     help.iter().flat_map(line).collect()

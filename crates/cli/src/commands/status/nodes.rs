@@ -12,9 +12,10 @@ const ALL_MAX: usize = 15;
 const ALIKE_MAX: usize = 3;
 
 pub fn lines(nodes: &[NodeState]) -> Vec<String> {
-    let rows = match nodes.len() <= ALL_MAX {
-        true => nodes.iter().map(row).collect(),
-        false => grouped(nodes),
+    let rows = if nodes.len() <= ALL_MAX {
+        nodes.iter().map(row).collect()
+    } else {
+        grouped(nodes)
     };
     let names = rows.iter().map(|[name, ..]| name.len()).max().unwrap_or(0);
     let versions = rows

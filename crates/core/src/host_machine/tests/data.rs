@@ -41,9 +41,10 @@ fn what_ran_before_starts_as_it_ran_then() {
         });
         assert!(matches!(rig.finish(), Answer::Updated { .. }));
         let plan = PlanId(1);
-        let expected = match returns {
-            true => With::Before { plan: Some(plan) },
-            false => With::Configured { plan },
+        let expected = if returns {
+            With::Before { plan: Some(plan) }
+        } else {
+            With::Configured { plan }
         };
         assert_eq!(rig.with, Some(expected));
     }

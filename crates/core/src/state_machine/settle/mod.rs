@@ -91,9 +91,10 @@ fn leave_quarantined(
     };
     let text = state.stored_text();
     let why = text.release_quarantined(&release.version, text.quarantine(quarantine));
-    let class = match quarantine.is_revoked() {
-        true => Class::ReleaseRevoked,
-        false => Class::ManualRollbackRequested,
+    let class = if quarantine.is_revoked() {
+        Class::ReleaseRevoked
+    } else {
+        Class::ManualRollbackRequested
     };
     if is_untouched(state, plan) {
         return move_plan(state, context, plan.id, |plan| plan.fail(why));
@@ -149,9 +150,10 @@ fn strayed(
         let own = node.target.as_ref().map(|target| target.digest);
         let strayed = runs != own.or(plan.release.as_ref().map(|release| release.sha256))?;
         let back = node.rollback_target.as_ref().map(|back| back.digest);
-        let class = match back == Some(runs) {
-            true => Class::HealthGateFailed,
-            false => Class::VersionMismatch,
+        let class = if back == Some(runs) {
+            Class::HealthGateFailed
+        } else {
+            Class::VersionMismatch
         };
         strayed.then(|| (name.clone(), class, runs))
     };

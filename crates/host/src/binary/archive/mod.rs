@@ -237,9 +237,10 @@ fn each_program<T>(
     each_file(archive, |name, file| {
         let mut start = Vec::new();
         file.take(elf::MACHINE_ENDS).read_to_end(&mut start)?;
-        match elf::is_for_this_machine(&start) {
-            true => visit(name, &mut start.chain(file)),
-            false => Ok(None),
+        if elf::is_for_this_machine(&start) {
+            visit(name, &mut start.chain(file))
+        } else {
+            Ok(None)
         }
     })
 }

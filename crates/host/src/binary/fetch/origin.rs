@@ -245,10 +245,13 @@ impl Origin<'_> {
         let mut broke_off = 0;
         loop {
             let error = match to.paced(response.chunk()).await? {
-                Ok(Some(chunk)) => match to.push(chunk).await? {
-                    true => continue,
-                    false => return Ok(()),
-                },
+                Ok(Some(chunk)) => {
+                    if to.push(chunk).await? {
+                        continue;
+                    } else {
+                        return Ok(());
+                    }
+                }
                 Ok(None) => return Ok(()),
                 Err(error) => error,
             };
@@ -257,9 +260,10 @@ impl Origin<'_> {
             let from = to.size();
             let goes_on = from > broke_off;
             broke_off = from;
-            let rest = match goes_on {
-                true => to.paced(self.rest(from)).await?,
-                false => None,
+            let rest = if goes_on {
+                to.paced(self.rest(from)).await?
+            } else {
+                None
             };
             response = rest.ok_or_else(|| Error::Origin {
                 url: self.shown.clone(),

@@ -66,9 +66,10 @@ pub fn unlock(install: &Install) -> Result<(), Error> {
 
 /// Removes the lock file if the lock was released or never took effect.
 pub(crate) fn tidy(install: &Install) -> Result<(), Error> {
-    match note(install).exists() && !is_locked(install) {
-        true => files::remove_durably(&note(install)),
-        false => Ok(()),
+    if note(install).exists() && !is_locked(install) {
+        files::remove_durably(&note(install))
+    } else {
+        Ok(())
     }
 }
 
@@ -127,9 +128,10 @@ mod tests {
                 let digest = Digest::of(&fs::read(source).unwrap());
                 let mut next = prepare(Path::new(source), &install, &digest).await.unwrap();
                 next.set_locked(locked).await.unwrap();
-                match is_late {
-                    true => drop(apply_before(&next, Some(0)).await.unwrap_err()),
-                    false => drop(apply_binary(&next).await.unwrap()),
+                if is_late {
+                    drop(apply_before(&next, Some(0)).await.unwrap_err())
+                } else {
+                    drop(apply_binary(&next).await.unwrap())
                 }
             }
             discard(&install).await.unwrap();

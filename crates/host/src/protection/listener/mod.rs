@@ -183,9 +183,10 @@ async fn respond(shared: &Shared, request: Request<Incoming>) -> Response<Body> 
             return reply(StatusCode::PAYLOAD_TOO_LARGE);
         };
         if let Some(queue) = shared.queue.lock().await.as_mut() {
-            return reply(match block_in_place(|| queue.push(&statement)) {
-                true => StatusCode::OK,
-                false => StatusCode::SERVICE_UNAVAILABLE,
+            return reply(if block_in_place(|| queue.push(&statement)) {
+                StatusCode::OK
+            } else {
+                StatusCode::SERVICE_UNAVAILABLE
             });
         }
         body = Body::from(statement);

@@ -111,9 +111,10 @@ fn ruleset(table: &str, settings: &Settings, port: u16) -> String {
             if sources.is_empty() || !is_served {
                 continue;
             }
-            let destination = match bind.is_unspecified() {
-                true => "fib daddr type local".to_owned(),
-                false => format!("{family} daddr {bind}"),
+            let destination = if bind.is_unspecified() {
+                "fib daddr type local".to_owned()
+            } else {
+                format!("{family} daddr {bind}")
             };
             commands.push(format!(
                 "add rule inet {table} {chain} meta mark != {BYPASS_MARK} {family} saddr {{ {} }} {destination} \

@@ -91,9 +91,10 @@ impl Evidence {
             .hosts
             .entry(node)
             .or_default();
-        known.unhealthy_since = match sample.healthy {
-            true => None,
-            false => known.unhealthy_since.or(Some(now)),
+        known.unhealthy_since = if sample.healthy {
+            None
+        } else {
+            known.unhealthy_since.or(Some(now))
         };
         (known.probed, known.served) = (None, None);
         known.newest = Some((now, Arc::new(sample)));
@@ -152,12 +153,11 @@ impl Evidence {
         let mut hosts = Arc::get_mut(&mut spare)
             .map(|before| take(&mut before.hosts))
             .unwrap_or_default();
-        match leading {
-            false => hosts.clear(),
-            true => {
-                let (mut listening, now) = (self.lock(), Instant::now());
-                listening_to(&mut listening, consensus.term, now).tell(&mut hosts, state, now);
-            }
+        if leading {
+            let (mut listening, now) = (self.lock(), Instant::now());
+            listening_to(&mut listening, consensus.term, now).tell(&mut hosts, state, now);
+        } else {
+            hosts.clear()
         }
         *spare = Arc::new(ClusterView {
             me: Some(MemberId(consensus.id)),

@@ -52,11 +52,12 @@ impl MemberService {
                 .is_none_or(|names| names.contains(&node.name))
         });
         let asked = nodes.map(async |node| {
-            let cautions: Vec<String> = match node.member == self.replica.me() {
-                true => self.data_cautions().await,
-                false => client::ask(&peers, node.member, wire::DATA_CAUTIONS, &(), LOOK_TIMEOUT)
+            let cautions: Vec<String> = if node.member == self.replica.me() {
+                self.data_cautions().await
+            } else {
+                client::ask(&peers, node.member, wire::DATA_CAUTIONS, &(), LOOK_TIMEOUT)
                     .await
-                    .unwrap_or_default(),
+                    .unwrap_or_default()
             };
             (node.name.as_str(), cautions)
         });

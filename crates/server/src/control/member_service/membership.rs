@@ -135,12 +135,13 @@ impl MemberService {
         // A leader cannot demote or remove itself. After the transfer, the caller retries on the
         // new leader.
         if member == self.replica.me() && act != MembershipAct::Promote {
-            return match self.hand_over_to_any().await {
-                true => Answer::NotLeader,
-                false => Answer::Known(Err(WriteError::Refused(Refusal::WouldLoseQuorum {
+            return if self.hand_over_to_any().await {
+                Answer::NotLeader
+            } else {
+                Answer::Known(Err(WriteError::Refused(Refusal::WouldLoseQuorum {
                     detail: "this member is the leader, and no other voter can take over"
                         .to_owned(),
-                }))),
+                })))
             };
         }
         let change = match act {

@@ -75,9 +75,10 @@ async fn keep(call: Call, UploadBody(upload): UploadBody) -> Result<Artifact, Pr
     let kept = core.keep_artifact(sha256, upload).await;
     let program = kept.map_err(|why| Kind::ArtifactRefused.problem(why))?;
     if let Some(version) = version {
-        let url = match program == sha256 {
-            true => binary_url.clone(),
-            false => in_archive(&binary_url, &sha256),
+        let url = if program == sha256 {
+            binary_url.clone()
+        } else {
+            in_archive(&binary_url, &sha256)
         };
         let release = Release::plain(version, url, program);
         call.submit(KeepUpload { release }).await?;

@@ -58,10 +58,11 @@ fn key(text: &str) -> Result<String, Problem> {
         .bytes()
         .next()
         .is_some_and(|byte| byte.is_ascii_alphanumeric());
-    match begins && text.len() <= CACHE_KEY_LENGTH_MAX && text.bytes().all(is_printable) {
-        true => Ok(text.to_owned()),
-        false => Err(Kind::MalformedParameter
+    if begins && text.len() <= CACHE_KEY_LENGTH_MAX && text.bytes().all(is_printable) {
+        Ok(text.to_owned())
+    } else {
+        Err(Kind::MalformedParameter
             .problem(format!("`{}` is not a valid cache key", clipped(text)))
-            .help("use up to 255 printable ASCII characters, starting with a letter or digit")),
+            .help("use up to 255 printable ASCII characters, starting with a letter or digit"))
     }
 }

@@ -120,12 +120,11 @@ fn drain(body: &CreatePlan) -> Result<Option<Millis>, Problem> {
 /// release is being rolled.
 fn brings_nothing(body: &CreatePlan) -> Result<(), Problem> {
     let names_one = body.version.is_some() || body.binary_url.is_some() || body.sha256.is_some();
-    match names_one || body.back_up_data || body.irreversible {
-        true => {
-            let what = "`version`, `binary_url`, `sha256`, `back_up_data` and `irreversible` are only valid for an update";
-            Err(Kind::MalformedBody.problem(what))
-        }
-        false => Ok(()),
+    if names_one || body.back_up_data || body.irreversible {
+        let what = "`version`, `binary_url`, `sha256`, `back_up_data` and `irreversible` are only valid for an update";
+        Err(Kind::MalformedBody.problem(what))
+    } else {
+        Ok(())
     }
 }
 

@@ -57,10 +57,11 @@ async fn list(call: Call) -> Result<Journal, Problem> {
     let order = order.unwrap_or_default();
     let after: Option<Place> = call.query.parsed("cursor", Kind::MalformedPlace)?;
     let wanted = Wanted::of(&call)?;
-    let at_once = match wanted == Wanted::default() {
+    let at_once = if wanted == Wanted::default() {
         // Read one extra record to learn whether there is another page.
-        true => limit + 1,
-        false => LOOKED_AT_MAX,
+        limit + 1
+    } else {
+        LOOKED_AT_MAX
     };
     let from = after.map(|Place(index, ordinal)| (index, ordinal));
     let found = call.api.core.journal(order, from, at_once).await?;

@@ -191,9 +191,10 @@ async fn trust(call: Call, body: TrustRepository) -> Result<Done, Problem> {
         window: None,
         cohorts: BTreeSet::new(),
     };
-    let from = match repository.metadata.files.is_empty() {
-        true => Source::Origin,
-        false => Source::Log,
+    let from = if repository.metadata.files.is_empty() {
+        Source::Origin
+    } else {
+        Source::Log
     };
     let read = call.api.core.read_repository(repository.clone(), from);
     let read = read.await?;

@@ -50,9 +50,10 @@ async fn propose(call: Call, body: ProposeSnapshot) -> Result<New<201, ShownSnap
     let command = commands::ProposeSnapshot {
         epoch: body.epoch,
         expected: body.digest,
-        databases: match body.databases {
-            true => call.read().await?.state.nodes.keys().cloned().collect(),
-            false => BTreeSet::new(),
+        databases: if body.databases {
+            call.read().await?.state.nodes.keys().cloned().collect()
+        } else {
+            BTreeSet::new()
         },
     };
     let reply = call.submit(command).await?;

@@ -18,24 +18,26 @@ pub fn judge(step: &Step<'_>, orders: &Orders) -> Result<(), String> {
             let plan = &state.plans[&edit.plan];
             let brings = plan.release.as_ref().map(|release| release.sha256);
             let was = orders.files.get(&plan.id);
-            match plan.executed_wall_ms.is_some() && was.is_some_and(|was| Some(*was) != brings) {
-                true => Err(format!(
+            if plan.executed_wall_ms.is_some() && was.is_some_and(|was| Some(*was) != brings) {
+                Err(format!(
                     "the release file of {} was changed after the plan started",
                     plan.id
-                )),
-                false => Ok(()),
+                ))
+            } else {
+                Ok(())
             }
         }
         (Command::RotateToken(rotate), Ok(_)) if rotate.id != by() => {
             let now_ms = state.head.clock.wall_ms;
             let holder = orders.tokens.get(&rotate.id);
-            match holder.is_some_and(|of| of.key.is_some() && now_ms < of.until_wall_ms) {
-                true => Err(format!(
+            if holder.is_some_and(|of| of.key.is_some() && now_ms < of.until_wall_ms) {
+                Err(format!(
                     "{} rotated the token of the approver {}",
                     by(),
                     rotate.id
-                )),
-                false => Ok(()),
+                ))
+            } else {
+                Ok(())
             }
         }
         _ => Ok(()),

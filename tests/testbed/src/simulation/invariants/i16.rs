@@ -62,12 +62,13 @@ pub fn may_approve(orders: &Orders, plan: &Plan, by: &String) -> Result<(), Stri
     if orders.makers.get(&plan.id) == Some(by) {
         return Err(format!("{by} approved {}, but is its author", plan.id));
     }
-    match participants.is_empty() || participants.contains(by) {
-        true => Ok(()),
-        false => Err(format!(
+    if participants.is_empty() || participants.contains(by) {
+        Ok(())
+    } else {
+        Err(format!(
             "{by} approved {}, but is not an approver of its scopes",
             plan.id
-        )),
+        ))
     }
 }
 

@@ -9,22 +9,24 @@ use aegis_updates_core::base::duration::Millis;
 /// Checks that a healthy database is drained or stopped only after it has been unready for `grace`.
 /// A load balancer keeps routing to it for that long.
 pub fn nobody_is_sent(ready_ago_ms: u64, grace: Millis) -> Result<(), String> {
-    match ready_ago_ms >= grace.0 {
-        true => Ok(()),
-        false => Err(format!(
+    if ready_ago_ms >= grace.0 {
+        Ok(())
+    } else {
+        Err(format!(
             "its database was taken down only {ready_ago_ms} ms after it was last ready"
-        )),
+        ))
     }
 }
 
 /// Checks that restoring older data, which discards `lost` acknowledged writes, was requested by an
 /// operator.
 pub fn writes_stay(lost: u64, is_asked_for: bool) -> Result<(), String> {
-    match lost == 0 || is_asked_for {
-        true => Ok(()),
-        false => Err(format!(
+    if lost == 0 || is_asked_for {
+        Ok(())
+    } else {
+        Err(format!(
             "{lost} acknowledged writes were lost, but no operator requested the rollback"
-        )),
+        ))
     }
 }
 

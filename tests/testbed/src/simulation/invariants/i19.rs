@@ -52,11 +52,12 @@ pub fn judge(step: &Step<'_>) -> Result<(), String> {
             snapshot.id
         ));
     }
-    match step.after.run_ms() <= until_run_ms + LATE_MAX_MS {
-        true => Ok(()),
-        false => Err(format!(
+    if step.after.run_ms() <= until_run_ms + LATE_MAX_MS {
+        Ok(())
+    } else {
+        Err(format!(
             "the fence of {} was not lifted in time",
             snapshot.id
-        )),
+        ))
     }
 }

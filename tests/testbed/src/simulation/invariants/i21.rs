@@ -32,12 +32,13 @@ pub fn judge(step: &Step<'_>, orders: &Orders) -> Result<(), String> {
         (Command::Grant(grant), Ok(_)) => granted(step.after, grant),
         (Command::RollBackPlan(_), Err(Refusal::PastNoReturn { plan })) => {
             let plan = &step.after.plans[plan];
-            match plan.is_irreversible() && orders.crossed.contains(&plan.id) {
-                true => Ok(()),
-                false => Err(format!(
+            if plan.is_irreversible() && orders.crossed.contains(&plan.id) {
+                Ok(())
+            } else {
+                Err(format!(
                     "the rollback of {} was rejected before its point of no return",
                     plan.id
-                )),
+                ))
             }
         }
         _ => Ok(()),
@@ -135,8 +136,9 @@ pub fn can_go_back(backups: &BTreeSet<Digest>, target: Digest) -> Result<(), Str
 /// data format that the binary supports. Once the data has a newer format, it cannot be converted
 /// back.
 pub fn can_read(reads: u8, data: u8) -> Result<(), String> {
-    match reads >= data {
-        true => Ok(()),
-        false => Err("rolls back after the point of no return".to_owned()),
+    if reads >= data {
+        Ok(())
+    } else {
+        Err("rolls back after the point of no return".to_owned())
     }
 }

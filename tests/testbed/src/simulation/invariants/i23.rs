@@ -68,12 +68,13 @@ fn is_entitled(step: &Step<'_>, orders: &Orders) -> Result<(), String> {
         }
         (_, None) => true,
     };
-    match may {
-        true => Ok(()),
-        false => Err(format!(
+    if may {
+        Ok(())
+    } else {
+        Err(format!(
             "{} may not propose this command, but it was accepted",
             step.actor
-        )),
+        ))
     }
 }
 
@@ -89,9 +90,10 @@ fn changed_nothing(step: &Step<'_>) -> Result<(), String> {
     };
     let head = &step.after.head;
     (before.head.clock, before.head.applied) = (head.clock, head.applied);
-    match before == *step.after {
-        true => Ok(()),
-        false => Err("the command was rejected, but changed the state".to_owned()),
+    if before == *step.after {
+        Ok(())
+    } else {
+        Err("the command was rejected, but changed the state".to_owned())
     }
 }
 
@@ -106,11 +108,12 @@ fn keeps_secrets(step: &Step<'_>) -> Result<(), String> {
         }
         _ => false,
     };
-    match is_told {
-        true => Err(format!(
+    if is_told {
+        Err(format!(
             "the command's secret was stored or reported: {}",
             told()
-        )),
-        false => Ok(()),
+        ))
+    } else {
+        Ok(())
     }
 }

@@ -27,28 +27,31 @@ pub fn answered(answer: &Answer, checked: Option<Verdict>) -> Result<(), String>
         Answer::Failed { detail, .. } if detail.contains(OBJECTION) => Verdict::No,
         _ => return Ok(()),
     };
-    match checked == Some(wanted) {
-        true => Ok(()),
-        false => Err(format!(
+    if checked == Some(wanted) {
+        Ok(())
+    } else {
+        Err(format!(
             "reports {answer:?}, but its check returned {checked:?}"
-        )),
+        ))
     }
 }
 
 /// Checks that a host runs exactly the configured hooks for an update, and none for a rollback.
 pub fn hooks(run: &[NodeName], asked: &[NodeName], goes_back: bool) -> Result<(), String> {
     let wanted = if goes_back { &[] } else { asked };
-    match run == wanted {
-        true => Ok(()),
-        false => Err(format!("runs the hooks {run:?} instead of {wanted:?}")),
+    if run == wanted {
+        Ok(())
+    } else {
+        Err(format!("runs the hooks {run:?} instead of {wanted:?}"))
     }
 }
 
 /// Checks that a host does not stop a healthy database after one of its hooks failed.
 pub fn stopped(hook_failed: bool) -> Result<(), String> {
-    match hook_failed {
-        true => Err("stops a healthy database after its hook failed".to_owned()),
-        false => Ok(()),
+    if hook_failed {
+        Err("stops a healthy database after its hook failed".to_owned())
+    } else {
+        Ok(())
     }
 }
 

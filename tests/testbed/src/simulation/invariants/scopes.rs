@@ -93,9 +93,10 @@ fn drawn(edges: &[(&str, &str, &str)], from: String, to: String) -> Result<Optio
     if from == to {
         return Ok(None);
     }
-    match edges.iter().any(|edge| edge.0 == from && edge.2 == to) {
-        true => Ok(Some((from, to))),
-        false => Err(format!("there is no edge from {from} to {to}")),
+    if edges.iter().any(|edge| edge.0 == from && edge.2 == to) {
+        Ok(Some((from, to)))
+    } else {
+        Err(format!("there is no edge from {from} to {to}"))
     }
 }
 

@@ -36,9 +36,10 @@ pub fn judge(step: &Step<'_>, orders: &Orders) -> Result<(), String> {
     let staged = staged.filter(|node| node.status == Status::Staged).count() as u64;
     let all_ms = one_ms * staged.div_ceil(plan.strategy.max_unavailable.into());
     let is_first = !orders.begun.contains(&plan.id);
-    let needed_ms = match is_first && all_ms <= ends_ms - begins_ms {
-        true => all_ms,
-        false => one_ms,
+    let needed_ms = if is_first && all_ms <= ends_ms - begins_ms {
+        all_ms
+    } else {
+        one_ms
     };
     match ends_ms - now_ms {
         left_ms if left_ms >= needed_ms => Ok(()),

@@ -157,9 +157,12 @@ impl World {
         // A hard fork also depends on other nodes and a drain on the time, so always resend those.
         let alone = plan.is_none_or(|plan| !plan.strategy.hard_fork && plan.until.is_none());
         let contact = member.agent.contact_ms.max(member.booted_ms);
-        let is_over = |until: Until| match self.now.saturating_sub(contact) < ISOLATED_AFTER.0 {
-            true => until.run_ms <= member.state.run_ms(),
-            false => until.wall_ms <= member.wall_ms(self.now),
+        let is_over = |until: Until| {
+            if self.now.saturating_sub(contact) < ISOLATED_AFTER.0 {
+                until.run_ms <= member.state.run_ms()
+            } else {
+                until.wall_ms <= member.wall_ms(self.now)
+            }
         };
         let until = plan.and_then(|plan| plan.until);
         let is_over = until.is_some_and(is_over);

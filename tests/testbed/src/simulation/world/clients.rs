@@ -71,9 +71,10 @@ impl World {
             return false;
         };
         let is_alone = self.now - agent.contact_ms >= ISOLATED_AFTER.0;
-        let is_over = match is_alone {
-            true => until.wall_ms <= member.wall_ms(self.now),
-            false => until.run_ms <= member.state.run_ms(),
+        let is_over = if is_alone {
+            until.wall_ms <= member.wall_ms(self.now)
+        } else {
+            until.run_ms <= member.state.run_ms()
         };
         is_over && agent.machine.is_some() && member.applied as u64 >= *said_at
     }

@@ -47,9 +47,12 @@ impl World {
         let mut copies = host.copies.iter().map(|copy| copy.of);
         // After a failed rollback the release is still the last binary that served, but the data
         // belongs to another binary.
-        let mut is_kept = |back: Digest| match back == digest {
-            true => form_before == host.form || copies.any(|of| of != digest),
-            false => copies.any(|of| of == back),
+        let mut is_kept = |back: Digest| {
+            if back == digest {
+                form_before == host.form || copies.any(|of| of != digest)
+            } else {
+                copies.any(|of| of == back)
+            }
         };
         let judged = match &intent.goal {
             goal if goal.wants().is_none_or(|wanted| wanted.digest != digest) => Ok(()),

@@ -221,9 +221,10 @@ impl Host {
         let release = shelf.get(&self.installed?)?;
         self.runs += 1;
         self.kept_running = true;
-        let behaviour = match release.form < self.form {
-            true => Behaviour::CrashesAtStart,
-            false => release.behaviour(self.number),
+        let behaviour = if release.form < self.form {
+            Behaviour::CrashesAtStart
+        } else {
+            release.behaviour(self.number)
         };
         self.form = self.form.max(release.form);
         let process = Process {

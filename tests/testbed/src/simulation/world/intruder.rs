@@ -15,9 +15,10 @@ const READ: usize = 12;
 
 impl World {
     pub fn intrude(&mut self) {
-        match self.chance.percent(85) {
-            true => self.repeat_anothers_word(),
-            false => self.show_a_secret(),
+        if self.chance.percent(85) {
+            self.repeat_anothers_word()
+        } else {
+            self.show_a_secret()
         }
     }
 
@@ -55,16 +56,18 @@ impl World {
     }
 
     fn show_a_secret(&mut self) {
-        let url = match self.chance.percent(50) {
-            true => format!("http://me:{SECRET}@origin/{{version}}"),
-            false => format!("http://elsewhere/{{version}}?signature={SECRET}"),
+        let url = if self.chance.percent(50) {
+            format!("http://me:{SECRET}@origin/{{version}}")
+        } else {
+            format!("http://elsewhere/{{version}}?signature={SECRET}")
         };
-        let command = match self.chance.percent(50) {
-            true => Command::ChangeSettings(ChangeSettings {
+        let command = if self.chance.percent(50) {
+            Command::ChangeSettings(ChangeSettings {
                 release_source: Some(url),
                 ..ChangeSettings::default()
-            }),
-            false => Command::CreatePlan(Spec {
+            })
+        } else {
+            Command::CreatePlan(Spec {
                 release: Some(Release {
                     url,
                     ..self.setting.asked[0].clone()
@@ -73,7 +76,7 @@ impl World {
                 nodes: None,
                 strategy: self.setting.strategy.clone(),
                 data: Default::default(),
-            }),
+            })
         };
         self.says("show a secret", command);
     }

@@ -191,9 +191,10 @@ impl World {
 
     /// Creates a plan that restarts all databases, or one that drains a node for a while.
     fn work_on_hosts(&mut self) {
-        let drained = match self.random.percent(50) {
-            true => self.random.pick(&self.present()).copied(),
-            false => None,
+        let drained = if self.random.percent(50) {
+            self.random.pick(&self.present()).copied()
+        } else {
+            None
         };
         let node = drained.map(|id| self.member(id).name.clone());
         let spec = Spec {

@@ -149,9 +149,10 @@ impl World {
         else {
             return;
         };
-        let made = match member.host.is_healthy(self.now) {
-            true => Ok(format!("form-{}", member.host.form)),
-            false => Err("no answer".to_owned()),
+        let made = if member.host.is_healthy(self.now) {
+            Ok(format!("form-{}", member.host.form))
+        } else {
+            Err("no answer".to_owned())
         };
         if let Some(leader) = self.log.leader.filter(|leader| self.is_awake(*leader)) {
             let command = NoteBackup {

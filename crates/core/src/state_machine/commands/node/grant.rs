@@ -85,16 +85,13 @@ impl Apply for Grant {
             restore: plan.restores(&self.node),
             data: data_checks::policy(plan, &self.node, !forward),
         };
-        move_node(
-            state,
-            context,
-            self.plan,
-            &self.node,
-            |status| match forward {
-                true => status.grant(),
-                false => status.grant_rollback(),
-            },
-        )?;
+        move_node(state, context, self.plan, &self.node, |status| {
+            if forward {
+                status.grant()
+            } else {
+                status.grant_rollback()
+            }
+        })?;
         let node = state.node_mut(&self.node)?;
         let first = node.slot.is_none();
         let slot = Slot {

@@ -29,9 +29,10 @@ impl Apply for NoteCutOff {
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
         let (plan, node, run_ms) = (self.plan, self.node.clone(), state.run_ms());
         let since = progress(state, plan, &node)?.cut_off_since_run_ms;
-        let class = match state.plan(plan)?.strategy.hard_fork {
-            true => Class::PartitionRequired,
-            false => Class::Unreachable,
+        let class = if state.plan(plan)?.strategy.hard_fork {
+            Class::PartitionRequired
+        } else {
+            Class::Unreachable
         };
         let fact = match (since, self.is_heard) {
             (None, false) => Fact::CutOff { plan, node, class },

@@ -42,9 +42,10 @@ impl Apply for OverrideGate {
             return Err(wrong(id, &plan.status, "have a check overridden"));
         }
         let overridden = &mut state.plan_mut(id)?.overridden;
-        let changed = match withdrawn {
-            true => overridden.remove(&gate),
-            false => overridden.insert(gate),
+        let changed = if withdrawn {
+            overridden.remove(&gate)
+        } else {
+            overridden.insert(gate)
         };
         if !changed {
             return Ok(Reply::Unchanged);

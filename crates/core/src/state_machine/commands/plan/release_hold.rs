@@ -35,9 +35,10 @@ impl Apply for ReleaseHold {
         let found = held::holds(state).map(|(by, _)| by.clone());
         let (ended, others): (Vec<String>, Vec<String>) = found.partition(is_meant);
         if ended.is_empty() {
-            return match others.is_empty() {
-                true => Ok(Reply::Unchanged),
-                false => Err(Refusal::HeldByOthers { by: others }),
+            return if others.is_empty() {
+                Ok(Reply::Unchanged)
+            } else {
+                Err(Refusal::HeldByOthers { by: others })
             };
         }
         // This also deletes expired holds.

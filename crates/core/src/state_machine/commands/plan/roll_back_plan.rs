@@ -108,13 +108,14 @@ fn check_named(plan: &Plan, only: Option<&BTreeSet<NodeName>>) -> Result<(), Ref
             node: node.clone(),
         });
     }
-    match plan.status.is_final() {
-        true => Ok(()),
-        false => Err(wrong(
+    if plan.status.is_final() {
+        Ok(())
+    } else {
+        Err(wrong(
             plan.id,
             &plan.status,
             "be partially rolled back while it is active",
-        )),
+        ))
     }
 }
 

@@ -32,9 +32,10 @@ impl Apply for QuarantineRelease {
             reason: context.reason.unwrap_or_default().to_owned(),
             since_wall_ms: state.head.clock.wall_ms,
         };
-        match quarantine::put(state, context, quarantine) {
-            true => Ok(Reply::Done),
-            false => Ok(Reply::Unchanged),
+        if quarantine::put(state, context, quarantine) {
+            Ok(Reply::Done)
+        } else {
+            Ok(Reply::Unchanged)
         }
     }
 }

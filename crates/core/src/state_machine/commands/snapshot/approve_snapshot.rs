@@ -79,11 +79,12 @@ impl ApproveSnapshot {
             let key = Digest::of(signed.key.as_bytes());
             known.is_none_or(|known| known == key) && signed.is_of(&statement)
         });
-        match is_good {
-            true => Ok(()),
-            false => Err(Refusal::ForeignReport {
+        if is_good {
+            Ok(())
+        } else {
+            Err(Refusal::ForeignReport {
                 node: self.node.clone(),
-            }),
+            })
         }
     }
 }

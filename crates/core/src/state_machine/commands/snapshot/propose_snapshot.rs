@@ -61,9 +61,10 @@ impl ProposeSnapshot {
         if epoch <= newest {
             return Err(Refusal::OldEpoch { epoch, newest });
         }
-        let patience = match self.databases.is_empty() {
-            true => SNAPSHOT_WAIT_MAX,
-            false => DATABASE_BACKUP_MAX,
+        let patience = if self.databases.is_empty() {
+            SNAPSHOT_WAIT_MAX
+        } else {
+            DATABASE_BACKUP_MAX
         };
         state.head.next_snapshot += 1;
         let snapshot = Snapshot {

@@ -182,15 +182,16 @@ fn settle(path: &Path, root: &Path, owner: Option<(u32, u32)>) -> Result<(), Err
             let root = root.canonicalize();
             root.is_ok_and(|root| to.starts_with(root))
         });
-        return match inside {
-            true => Ok(()),
-            false => Err(Error::Archive {
+        return if inside {
+            Ok(())
+        } else {
+            Err(Error::Archive {
                 fault: Fault::Escapes,
                 why: format!(
                     "{} is a broken link or points outside the release directory",
                     path.display()
                 ),
-            }),
+            })
         };
     }
     if known.is_dir() {
