@@ -130,7 +130,7 @@ async fn each_scope_leaves_as_it_prefers(cluster: &Cluster, workshop: &Workshop<
     }
     workshop.sign("1.4.0").await;
     let (rolled, said) = roll(cluster, "n2", &["1.4.0"]).await;
-    assert!(rolled && said.contains("until an operator runs"), "{said}");
+    assert!(rolled && said.contains("stays in place"), "{said}");
     workshop.revoke("1.4.0").await;
     let stands = async |wanted: Value| {
         wait_until(PATIENCE, &format!("scopes are {wanted}"), async || {

@@ -201,7 +201,7 @@ say!("{node} is labelled {}", labels.join(", "))
         #[serde(default, skip_serializing_if = "std::ops::Not::not")] other_file: bool
     } about plan => say!("plan {plan} was edited: {}", changes.join(", "));
     GateOverridden { plan: PlanId, gate: Gate, #[serde(default)] withdrawn: bool }
-        about plan => if withdrawn {
+        about plan => if *withdrawn {
 say!("plan {plan}: the override of check `{gate}` was withdrawn")
 } else {
 say!("plan {plan}: check `{gate}` was overridden")
@@ -284,7 +284,7 @@ say!("plan {plan}: check `{gate}` was overridden")
     } about () => say!("state snapshot {snapshot} completed: the cluster state matches on {}", names(members));
     /// Recorded for a member whose state differs, or that responded after the snapshot completed.
     SnapshotCompared { snapshot: SnapshotId, node: NodeName, same: bool }
-        about node => if same {
+        about node => if *same {
 say!("state snapshot {snapshot}: the cluster state on {node} also matches")
 } else {
 say!("state snapshot {snapshot}: the cluster state on {node} has DIVERGED")
